@@ -1,4 +1,4 @@
-"""`make simulate` and `make mutations`: worlds by seed from the command line."""
+"""The command line of the consensus simulator, behind `make simulate` and `make mutations`."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tests.simulation.shrink import shrink
 
 
 def main(arguments: list[str]) -> int:
-    """Does what the arguments say; returns the exit status."""
+    """Run the command and return its exit status."""
     return command.main(SIMULATOR, arguments, shrink=shrink_one)
 
 
 def shrink_one(seed: int, bug: Bug | None) -> int:
-    """Makes the run of a failing seed small and prints its history; returns the exit status."""
+    """Shrink a failing seed's run and print its history. Return 1, or 0 if the seed does not fail."""
     smallest = shrink(functools.partial(run_with, bug, seed), setup_of(bug))
     if smallest is None:
         print(f"simulate: seed {seed} violates nothing")

@@ -1,9 +1,10 @@
-"""Whoever could have split a world must be named (oracle ACCOUNTABLE), judged by what nodes were sent.
+"""The ACCOUNTABLE oracle: a node that has seen a dangerous equivocation must hold evidence of it.
 
-Two different votes of one validator for one place put agreement at risk as soon as one honest node has seen both in the
-round that it is in, or one then and the other for a height that it has decided in that round. From then on this node
-must hold evidence against the validator, until it crashes. Votes for rounds far ahead prove nothing about the
-oracle: nobody can remember them all.
+Two conflicting votes of one validator in the same slot (height, round and phase) endanger agreement in two cases.
+Either an honest node receives both during its current round, or it receives one then and the other after deciding the
+height in that round. From then on, the node must hold evidence against the validator until it crashes.
+
+Votes for rounds far ahead are ignored, because no node can remember all of them.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ Place = tuple[str, int, Round, int]
 
 
 class Accusations:
-    """Remembers what each honest node was sent in time since it started, and whom it should accuse."""
+    """Tracks the votes and proposals that each honest node has received since it booted, and the evidence it owes."""
 
     def __init__(self) -> None:
         self._seen: dict[str, dict[Place, str | None]] = {}
@@ -34,7 +35,7 @@ class Accusations:
         self._due: dict[str, dict[tuple[str, int], None]] = {}
 
     def heard(self, node: SimNode, vote: Vote) -> None:
-        """A vote has arrived whose signature nobody has looked at yet."""
+        """Record a received vote. Its signature is not verified yet, so a forged vote is ignored here."""
         round_, end = Round(vote.term, vote.attempt), node.end
         if vote.height == node.engine.height:
             if round_ != node.engine.round:
@@ -52,7 +53,7 @@ class Accusations:
         except AgentWorldError:
             return
         if known == vote.block_hash:
-            if vote.term >= node.chain.state.term:  # what is fenced off may be forgotten
+            if vote.term >= node.chain.state.term:  # a node may forget the votes of a fenced term
                 seen[place] = vote.block_hash
             return
         self._due.setdefault(end, {})[vote.validator_id, vote.height] = None
@@ -60,7 +61,10 @@ class Accusations:
             node.kernel.reach("a late vote that contradicts")
 
     def offered(self, node: SimNode, proposal: Proposal) -> None:
-        """A verified proposal is taken in: two for one round are no risk, and yet to be named while both are recent."""
+        """Record a verified proposal.
+
+        Two proposals in one round do not endanger agreement, but the node must still report them while both are recent.
+        """
         end, name = node.end, proposal.proposer_id
         kept = self._offered.setdefault((end, name), {})
         first = kept.setdefault((proposal.height, Round(proposal.term, proposal.attempt)), proposal.block_hash)
@@ -71,18 +75,18 @@ class Accusations:
             self._due.setdefault(end, {})[name, proposal.height] = None
 
     def decided(self, node: SimNode, height: int, round_: Round) -> None:
-        """The node decides a height; late votes matter if it was in the round that decided."""
+        """Record that the node has decided a height. Late votes matter only if it was in the deciding round."""
         if node.engine.height == height and node.engine.round == round_:
             self._rounds.setdefault(node.end, {})[height] = round_
 
     def crashed(self, node: SimNode) -> None:
-        """What the node has found is lost with its memory, and no fault of its."""
+        """Forget the node's records, because it legitimately loses its evidence in a crash."""
         for kept in (self._seen, self._rounds, self._due):
             kept.pop(node.end, None)
         self._offered = {place: seen for place, seen in self._offered.items() if place[0] != node.end}
 
     def check(self, nodes: list[SimNode]) -> None:
-        """Raises Violation when a node does not name somebody who voted twice, as far as it was shown."""
+        """Raise Violation if a node has no evidence of an equivocation that it has seen."""
         for node in nodes:
             proofs = [item for _, item in node.evidence.items()]
             proven = {(offender_of(item), item.first.height) for item in proofs}

@@ -1,4 +1,8 @@
-"""Validators that break the rules, never more of them than the quorum tolerates."""
+"""Byzantine validators. Together they never have more weight than the fault model tolerates.
+
+Each one runs as two ``Twin`` nodes with the same key, which equivocate by following the protocol independently. If the
+scenario has lies, a ``Liar`` also forges messages under that key.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ WHISPERED_TERM = 2**40
 
 
 class Twin(SimNode):
-    """One of two processes that run as the same validator with the same key, each heard by some of the others only."""
+    """One of two nodes that run as the same validator with the same key. Each message reaches a random subset."""
 
     honest = False
 
@@ -55,7 +59,7 @@ class Twin(SimNode):
         return super().wants_lease() or self.tells("keeps-the-lease")
 
     def tells(self, lie: str) -> bool:
-        """True when it is to tell this lie."""
+        """Return whether the scenario enables this lie."""
         return lie in self.world.scenario.lies
 
     def send(self, frame: Frame) -> None:
@@ -63,7 +67,7 @@ class Twin(SimNode):
             return
         if frame[0] == "proposal" and self.tells("invalid-blocks") and self.rng.random() < 0.8:
             for liar in self.world.liars:
-                liar.spoil(frame)  # nobody hears the right block
+                liar.spoil(frame)  # only the invalid block is sent
             return
         for end in self.world.net.ends:
             if end != self.end and self.rng.random() < 0.5:
@@ -71,7 +75,10 @@ class Twin(SimNode):
 
 
 class Liar:
-    """Hears everything and says anything under the key of its validator, as its scenario tells it to lie."""
+    """Listens to the network and sends forged messages under a Byzantine validator's key.
+
+    Each lie in ``scenario.LIES`` is implemented by the private method of the same name.
+    """
 
     def __init__(self, world: World, name: str):
         self.world = world
@@ -83,11 +90,11 @@ class Liar:
         world.net.attach(self.end, self.receive)
 
     def start(self) -> None:
-        """Begins to lie."""
+        """Schedule the first lie."""
         self.world.kernel.after(self.rng.randint(*self.world.scenario.lies_every_ms), self.lie)
 
     def receive(self, _source: str, frame: Frame) -> str:
-        """Remembers votes and answers some of them; spoils proposals of its own validator on their way."""
+        """Record votes and answer some with conflicting ones. Follow some of its own proposals with invalid ones."""
         lies = self.world.scenario.lies
         try:
             if frame[0] == "vote":
@@ -101,25 +108,26 @@ class Liar:
         return ""
 
     def spoil(self, frame: Frame) -> None:
-        """Proposes something wrong in the round of a proposal of its own validator."""
+        """If the frame is a proposal of its own validator, propose an invalid block in the same round."""
         proposal = self.world.decode(ProposalBody, frame[1]).proposal
         if proposal.proposer_id == self.name:
-            with contextlib.suppress(AgentWorldError):  # production refuses to make it when the chain has gone on
+            # production code may refuse to build it once the chain has advanced
+            with contextlib.suppress(AgentWorldError):
                 self._invalid_block(Round(proposal.term, proposal.attempt))
 
     def lie(self) -> None:
-        """Tells one lie, and comes back for more."""
+        """Tell one randomly chosen lie and schedule the next."""
         lies = self.world.scenario.lies
         kind = self.rng.choices(list(lies), weights=list(lies.values()))[0]
         self.world.kernel.reach(f"lie {kind}")
-        with contextlib.suppress(AgentWorldError):  # production refuses to make some of what it would refuse to take
+        with contextlib.suppress(AgentWorldError):  # production code refuses to build some invalid messages
             getattr(self, "_" + kind.replace("-", "_"))()
         self.world.kernel.after(self.rng.randint(*self.world.scenario.lies_every_ms), self.lie)
 
-    # What it knows
+    # Helpers
 
     def _chain(self) -> Chain:
-        """Returns the longest chain that one of its twins has."""
+        """Return the longest chain of its twins."""
         chains = [twin.chain for twin in self.world.twins if twin.name == self.name and hasattr(twin, "chain")]
         return max(chains, key=lambda chain: chain.height)
 
@@ -136,7 +144,7 @@ class Liar:
             self.world.net.send(self.end, end, frame)
 
     def _round(self) -> Round:
-        """Returns a round that somebody is in, or one near it."""
+        """Return a round at or shortly after the last vote it heard, or an early round of the chain's term."""
         if self.heard and self.rng.random() < 0.8:
             seen = self.heard[-1]
             return Round(seen.term, seen.attempt + self.rng.choice((0, 0, 0, 1, 3)))
@@ -152,10 +160,10 @@ class Liar:
         self.world.net.send(self.end, victim.end, ("vote", encode(vote)))
 
     def _withheld_votes(self) -> None:
-        """The twins see to it."""
+        """Do nothing: ``Twin`` implements this lie."""
 
     def _keeps_the_lease(self) -> None:
-        """The twins see to it."""
+        """Do nothing: ``Twin`` implements this lie."""
 
     def _vote(self, directory: Directory, height: int, round_: Round, block_hash: str | None) -> Vote:
         draft = draft_vote(
@@ -178,7 +186,7 @@ class Liar:
             self.world.net.send(self.end, end, ("vote", encode(vote)))
 
     def _flood(self) -> None:
-        """Two votes each for more and more rounds far ahead: nobody may have to remember them all."""
+        """Send two conflicting votes for each of many new rounds far ahead, to test that nodes bound their memory."""
         chain = self._chain()
         directory = chain.directory_at(chain.height + 1)
         begin = self.flooded
@@ -222,7 +230,7 @@ class Liar:
         forged = self.rng.choice(options)
         draft = dataclasses.replace(vote, **forged)
         own = self._key(self.world.oracles.directory_at(vote.height))
-        # With its own key but under the name, and with the key id, of somebody else.
+        # Sign with its own key, but keep the name and key id of the impersonated validator.
         signed = draft if "signature" in forged else dataclasses.replace(sign(draft, own), key_id=draft.key_id)
         self._send(("vote", encode(signed)))
 
@@ -251,7 +259,7 @@ class Liar:
         )  # fmt: skip
         changes = self.rng.choice(options)
         if not changes:
-            # A batch that repeats an applied action, or brings in a directory that nobody may have signed.
+            # Use a batch that repeats an applied action, and sometimes carries a directory with a forged signature.
             applied = [action for bundle in chain.bundles[-4:] for action in bundle.batch.actions]
             directory = successor_by_nobody(chain.newest) if self.rng.random() < 0.5 else None
             block, batch = self._draft_of(chain, round_, tuple(applied[:1]), directory)
@@ -281,13 +289,13 @@ class Liar:
             votes=tuple(certificate_votes(own, self.rng.choice((1, 2, len(directory.members))))),
         )
         if honest is not None and self.rng.random() < 0.6:
-            # The certificate of the block that was decided: less a vote, with one twice, or with another block.
+            # Tamper with the real certificate: drop or duplicate a vote, and sometimes attach it to another block.
             fewer = votes[:-1] if self.rng.random() < 0.5 else (*votes[:-1], *votes[:1])
             certificate = dataclasses.replace(honest.certificate, votes=fewer)
             made = (honest.block, honest.batch) if self.rng.random() < 0.7 else made
         self._send(("blocks", encode(Blocks((BlockBundle(*made, certificate),)))))
 
-    # Blocks of its own
+    # Building blocks
 
     def _other(self) -> str:
         return self.rng.choice([node.name for node in self.world.honest])
@@ -315,11 +323,11 @@ class Liar:
 
 
 def certificate_votes(vote: Vote, count: int) -> list[CertificateVote]:
-    """Returns the entry of a vote in a certificate, that many times."""
+    """Return ``count`` copies of the vote's certificate entry."""
     return [CertificateVote(vote.validator_id, vote.key_id, vote.signature)] * count
 
 
 def successor_by_nobody(directory: Directory) -> Directory:
-    """Returns a next epoch that governance did not sign."""
+    """Return a membership directory for the next epoch with a forged governance signature."""
     proposed = successor(directory, DirectoryChanges(members=with_member(directory, member("thief"))))
     return dataclasses.replace(proposed, signatures=(dataclasses.replace(proposed.signatures[0], signature=bytes(64)),))

@@ -1,4 +1,8 @@
-"""Bugs on purpose: each must be found by the oracles, or they would not find it by accident either."""
+"""Planted bugs for mutation testing of the consensus simulator.
+
+The oracles must detect each of them within a bounded number of seeds. Otherwise they would also miss a real bug of that
+kind.
+"""
 
 from __future__ import annotations
 
@@ -62,9 +66,9 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 
 @dataclass(frozen=True)
 class Bug(PlantedBug):
-    """A bug: a kind of node, or something that is broken for all, and the invariants that it breaks.
+    """A planted bug: either a faulty node class, or a monkeypatch that affects all nodes.
 
-    ``where`` turns on the faults that the bug needs to do harm, so that few seeds are enough.
+    ``where`` adjusts the scenario to enable the faults that trigger the bug, so that few seeds are enough.
     """
 
     node_class: type[SimNode] = SimNode
@@ -117,7 +121,7 @@ def ignore_reported_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(VoteRecovery, "note_from_peer", lambda *_: False)
 
 
-# Counting
+# Counting votes
 
 
 def majority(directory: Directory) -> int:
@@ -129,6 +133,7 @@ def majority_quorum(patch: pytest.MonkeyPatch) -> None:
 
 
 def majority_without_a_witness(patch: pytest.MonkeyPatch) -> None:
+    """Use a majority quorum and disable the certificate checks, so that the bug shows as an actual fork."""
     majority_quorum(patch)
     patch.setattr(certificates, "quorum_weight", majority)
     patch.setattr(Oracles, "_check_quorum", lambda *_, **__: None)
@@ -166,7 +171,7 @@ def keep_every_round(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes, "FUTURE_ROUNDS_PER_VALIDATOR", 10**9)
 
 
-# Rules of the vote
+# Voting rules
 
 
 def ignore_the_lock(patch: pytest.MonkeyPatch) -> None:
@@ -187,6 +192,7 @@ def ignore_the_valid_block(patch: pytest.MonkeyPatch) -> None:
 
 
 def no_fencing(patch: pytest.MonkeyPatch) -> None:
+    """Accept blocks and rounds of a term that is lower than the parent block's."""
     start, honest = ConsensusEngine._start_height, chain.Executions.validate
 
     def unfenced(self: ConsensusEngine, now_ms: int, started: HeightStarted) -> list[Effect]:
@@ -214,7 +220,7 @@ def follow_nobody(patch: pytest.MonkeyPatch) -> None:
 
 
 def follow_without_end(patch: pytest.MonkeyPatch) -> None:
-    """Goes on to where the liar is from wherever it has got to."""
+    """Catch up toward a liar's term in repeated jumps, without any overall limit."""
 
     def farther(self: TermCatchUp, term: int) -> int | None:
         beyond = self._book.terms_above(term)
@@ -254,7 +260,7 @@ def trust_certificates(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_certificates_by_votes(patch: pytest.MonkeyPatch) -> None:
-    """A certificate that names one validator often enough will do."""
+    """Count a validator's weight again for each of its entries in a certificate."""
     check = certificates._check_vote
 
     def certified(certificate: Any, directory: Directory) -> None:
@@ -346,12 +352,12 @@ def keep_the_term(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseKeeper, "_build_write", same)
 
 
-# Evidence, the hand-over
+# Evidence and lease handover
 
 
 def forget_decided_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes.LateVoteChecker, "proves_equivocation", lambda *_: False)
-    # Or the two proposals that the same twin makes at the height would give it away in most seeds.
+    # Otherwise, in most seeds, the twins' conflicting proposals at that height would still produce evidence.
     patch.setattr(equivocation.ProposalEquivocationDetector, "note", lambda *_: None)
 
 
@@ -364,6 +370,7 @@ def compare_no_proposals(patch: pytest.MonkeyPatch) -> None:
 
 
 def hold_what_was_given(patch: pytest.MonkeyPatch) -> None:
+    """Keep treating the lease as held after handing it over."""
     decide = LeaseKeeper.decide
 
     def greedy(self: LeaseKeeper, now_ms: int, **given: Any) -> Any:

@@ -1,4 +1,4 @@
-"""What a node has committed: the production ledger, with executions shared by all nodes, since they are the same."""
+"""A simulated node's committed chain. It uses the production ledger code, with a cache shared by all nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Verdict = Execution | str
 
 
 def beginning(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainState:
-    """Returns the chain of height 0, where all nodes begin; with beats it has a module that asks for them."""
+    """Return the chain state at height 0. If ``beat_ms`` is set, it has a module that subscribes to beats."""
     parameters = Parameters(
         block_interval_ms=0,
         max_batch_actions=ACTIONS_IN_A_BLOCK,
@@ -54,19 +54,19 @@ def beginning(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainSt
 
 @functools.lru_cache(20_000)
 def action(number: int) -> ActionEnvelope:
-    """Returns the signed action of that number: it registers an agent, whatever came before it."""
+    """Return the signed action with this number. It registers a new agent, so it is valid in any order."""
     made = make_action(world_id=WORLD, actor_id=f"a{number}", kind=AGENT_REGISTER, payload={}, nonce=0, timestamp_ms=0)
     return sign_action(made, signer("client"))
 
 
 class Executions:
-    """Executes and validates every block once, whoever asks: both depend on nothing but the block and its parent."""
+    """A cache of block validation results. All nodes share it, since a result depends only on block and parent."""
 
     def __init__(self) -> None:
         self._verdicts: dict[tuple[str, str, str], Verdict] = {}
 
     def validate(self, chain: ChainState, block: WorldBlock, batch: ActionBatch) -> Verdict:
-        """Returns the execution of a block that is right on top of the chain, or what is wrong with it."""
+        """Return the execution of a block on top of the chain, or an error message if the block is invalid."""
         key = (chain.block_hash, content_id(encode(block)), content_id(encode(batch)))
         verdict = self._verdicts.get(key)
         if verdict is None:
@@ -95,16 +95,16 @@ class Chain:
 
     @property
     def newest(self) -> Directory:
-        """The last directory on the chain, which may not be in force yet."""
+        """The latest membership directory on the chain, which may not be active yet."""
         return self.state.directories[-1].directory
 
     @property
     def revoked(self) -> frozenset[str]:
-        """The keys that count for nothing live."""
+        """The ids of the revoked keys, from gossiped revocations and from the latest directory."""
         return self.revocations.key_ids.union(item.key_id for item in self.newest.revoked)
 
     def directory_at(self, height: int) -> Directory:
-        """Returns the directory that governs a height, as far as the chain says so already."""
+        """Return the membership directory that is active at a height, as far as the chain determines it so far."""
         first, *later = self.state.directories
         return next((entry for entry in reversed(later) if entry.effective_height <= height), first).directory
 
@@ -118,7 +118,7 @@ class Chain:
         actions: tuple[ActionEnvelope, ...],
         directory: Directory | None,
     ) -> tuple[WorldBlock, ActionBatch]:
-        """Makes a signed block of a batch on top of the head."""
+        """Build and sign a block on top of the head, and return it with its batch."""
         header = HeaderInput(
             height=self.height + 1,
             term=round_.term,
@@ -131,11 +131,11 @@ class Chain:
         return block, batch
 
     def validate(self, block: WorldBlock, batch: ActionBatch) -> Verdict:
-        """Returns the execution of a block that follows the head, or what is wrong with it."""
+        """Return the execution of a block on top of the head, or an error message if the block is invalid."""
         return self._executions.validate(self.state, block, batch)
 
     def append(self, bundle: BlockBundle) -> None:
-        """Takes a committed bundle as the new head."""
+        """Append a committed block. Raise StateMismatch if it is invalid."""
         verdict = self.validate(bundle.block, bundle.batch)
         if isinstance(verdict, str):
             raise StateMismatch(f"a committed block is wrong: {verdict}")

@@ -1,4 +1,8 @@
-"""The faults, one method each, and when they happen: steps drawn from the seed, any of which can be left out."""
+"""Fault injection. Each fault in ``scenario.FAULTS`` is implemented by the private method of the same name.
+
+Faults happen in numbered steps that are drawn from the seed. The shrinker can skip any step without changing the draws
+of the others.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ HOUR_MS = 3_600_000
 
 
 class Chaos:
-    """Does harm to a world, step after step, until it is told to stop."""
+    """Injects faults into a world at random intervals until it is stopped."""
 
     def __init__(self, world: World):
         self.world = world
@@ -31,13 +35,13 @@ class Chaos:
         self.governed: list[Directory] = []
 
     def step(self) -> None:
-        """Does one of the enabled faults, and comes back later."""
+        """Inject one of the enabled faults and schedule the next step."""
         if not self.running:
             return
         scenario = self.world.scenario
         low, high = scenario.every_ms
         number, self.steps = self.steps, self.steps + 1
-        # Every step has its own stream, so that a step that is left out changes no other one.
+        # Each step has its own random stream, so that skipping a step does not change the others.
         self.rng = self.kernel.rng(f"chaos/{number}")
         self.kernel.after(self.rng.randint(low, high), self.step)
         if scenario.faults and number not in scenario.skip:
@@ -46,7 +50,7 @@ class Chaos:
             getattr(self, "_" + kind.replace("-", "_"))()
 
     def stop(self) -> None:
-        """Ends the chaos and heals what it has done."""
+        """Stop injecting faults, heal the network and the lease service, and restart the nodes that are down."""
         world = self.world
         self.running = False
         self.kernel.note("world", "heals", "")
@@ -66,7 +70,7 @@ class Chaos:
         return ends
 
     def _maybe_join(self) -> bool:
-        """Ends a partition instead of making another one, now and then."""
+        """With a probability of 25%, heal the network instead of partitioning it. Return whether it was healed."""
         if self.rng.random() < 0.25:
             self.world.net.join()
             return True
@@ -111,7 +115,7 @@ class Chaos:
     # Nodes
 
     def _stop(self, node: SimNode, down_ms: int) -> None:
-        # A restart could erase the only copy of a forgotten vote, while a frame with that vote is still on its way.
+        # A restart could erase the only copy of a forgotten vote while a frame with that vote is still in flight.
         if node.up and (node is self.restored or not self._is_recovering()):
             node.crash()
             self.kernel.after(down_ms, node.boot_if_down)
@@ -135,7 +139,7 @@ class Chaos:
     def _clock_jump(self) -> None:
         node = self.rng.choice(self.world.nodes)
         leap = self.rng.choice((10, 700, 2 * LEASE.duration_ms, HOUR_MS))
-        # Who counts the duration of somebody else's lease on a clock that leaps takes it too early, by this long.
+        # A node whose clock jumps forward considers another node's lease expired too early, and takes it.
         self.world.lease_store.may_have_two_holders = True
         node.clock_start += leap
         self.kernel.note(node.end, "leaps", f"its clock is {leap} ms further")
@@ -215,7 +219,7 @@ class Chaos:
             self.world.lease_store.edit(holder=holder, term=term)
 
     def _hand_over(self) -> None:
-        """The holder is to make another member the writer."""
+        """Ask the lease holder to hand the lease over to another member."""
         for node in self.world.nodes:
             names = [item.member_id for item in self._newest().members if item.member_id != node.name]
             if names and node.up and node.keeper.is_held(node.now):
@@ -225,7 +229,7 @@ class Chaos:
     # Membership
 
     def _revoke(self) -> None:
-        """Governance revokes the key that a malicious validator votes with."""
+        """Revoke a Byzantine validator's key, and send the revocation to one honest node."""
         directory = self._newest()
         keys = [key.key_id for item in directory.members if item.member_id in self.world.faulty for key in item.keys]
         told = [node for node in self.world.honest if node.up and node.chain.newest == directory]
@@ -235,7 +239,7 @@ class Chaos:
             node.handle_revocation(statement(keys[0], "gov"))
 
     def _membership(self) -> None:
-        """Governance signs a change of the validators, and tells some nodes."""
+        """Sign a membership change as governance, and send it to some nodes."""
         directory = self._newest()
         changes = self._change(directory)
         if changes is None:
@@ -253,7 +257,10 @@ class Chaos:
         return max(known, key=lambda directory: directory.epoch, default=self.world.first_directory)
 
     def _change(self, directory: Directory) -> DirectoryChanges | None:
-        """Draws a change that leaves no more malicious weight than the quorum tolerates, and somebody honest."""
+        """Draw a membership change, or return None if the drawn one is not possible.
+
+        A change must leave an honest member, and no more Byzantine weight than the fault model tolerates.
+        """
         names = [item.member_id for item in directory.members]
         absent = [node.name for node in self.world.honest if node.name not in names]
         name = self.rng.choice(names)

@@ -1,4 +1,4 @@
-"""The command of both simulators: worlds by seed on all cores, one with its history, or every planted bug."""
+"""Run simulated worlds: many seeds on all cores, one seed with its history, or every planted bug."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROGRESS_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of a seed's world: what was wrong, if anything, and what happened."""
+    """The result of one seed: the violation if there was one, coverage counters, and the history as lines."""
 
     seed: int
     invariant: str | None
@@ -34,39 +34,42 @@ class Outcome:
 
 @dataclass(frozen=True)
 class PlantedBug:
-    """A bug on purpose, and the invariants that it breaks."""
+    """A deliberate bug. ``breaks`` names the invariants whose violation counts as detecting it."""
 
     name: str
     breaks: tuple[str, ...]
 
     @property
     def slug(self) -> str:
-        """The name as it is written on the command line."""
+        """The name as it is spelled on the command line."""
         return self.name.replace(" ", "-")
 
 
 @dataclass(frozen=True)
 class Simulator:
-    """A simulator as its command uses it; ``run`` takes a seed, a bug to plant or None, and how much to note."""
+    """The interface of a simulator for the command line.
+
+    ``target`` is its make target. ``run`` takes a seed, a bug to plant or None, and a trace level.
+    """
 
     target: str
     run: Callable[..., Outcome]
     bugs: Sequence[PlantedBug]
     budget: int
-    """The seeds within which a bug must be found."""
+    """The number of seeds within which a planted bug must be found."""
     about: Mapping[str, Mapping[str, str]]
-    """What it does, watches and must find: a table of names and meanings for each heading of ``--help``."""
+    """The tables that ``--help`` prints, by heading. Each maps a name to its description."""
 
     def again(self, seed: int, bug: PlantedBug | None = None) -> str:
-        """Returns the command that shows a seed's world again."""
+        """Return the command that reproduces a seed's run."""
         return f"make {self.target} SEED={seed}" + (f" BUG={bug.slug}" if bug is not None else "")
 
     def bug(self, slug: str) -> PlantedBug | None:
-        """Returns the bug of that name, or the first whose name begins with it."""
+        """Return the first bug whose slug starts with ``slug``, or None."""
         return next((bug for bug in self.bugs if bug.slug.startswith(slug)), None)
 
     def search(self, bug: PlantedBug) -> tuple[int | None, Outcome]:
-        """Returns how many seeds it takes to find the bug, None if all miss it, and what became of the last one."""
+        """Run seeds until the bug is detected. Return the seed count (None if undetected) and the last outcome."""
         outcome = self.run(0, bug)
         for seed in range(1, self.budget):
             if outcome.invariant in bug.breaks:
@@ -76,7 +79,7 @@ class Simulator:
 
 
 def main(simulator: Simulator, arguments: list[str], *, shrink: Callable[..., int] | None = None) -> int:
-    """Does what the arguments say; returns the exit status: 0 when all went well, 1 for a violation."""
+    """Run the command. Return 0 on success, and 1 for a violation or an undetected bug."""
     parser = argparse.ArgumentParser(
         prog=f"make {simulator.target}",
         description=__doc__,
@@ -113,7 +116,7 @@ def main(simulator: Simulator, arguments: list[str], *, shrink: Callable[..., in
 
 
 def simulate_many(simulator: Simulator, seeds: Sequence[int]) -> int:
-    """Runs seeds on all cores and prints progress, violations and a summary; returns the exit status."""
+    """Run seeds on all cores, print progress, violations and a summary, and return the exit status."""
     began = told = time.monotonic()
     outcomes: list[Outcome] = []
     with _pool(simulator) as pool:
@@ -129,7 +132,7 @@ def simulate_many(simulator: Simulator, seeds: Sequence[int]) -> int:
 
 
 def report(simulator: Simulator, outcomes: Sequence[Outcome], began: float) -> int:
-    """Prints what was reached and a summary; returns the exit status."""
+    """Print the coverage counters and a summary line, and return the exit status."""
     reached = sum((outcome.reached for outcome in outcomes), Counter[str]())
     print("reached: " + ", ".join(f"{name} {times}" for name, times in sorted(reached.items())))
     violations = sum(outcome.violation is not None for outcome in outcomes)
@@ -142,7 +145,7 @@ def report(simulator: Simulator, outcomes: Sequence[Outcome], began: float) -> i
 
 
 def print_table(simulator: Simulator) -> int:
-    """Searches for all bugs on all cores and prints the seeds that it took; returns the exit status."""
+    """Search for every planted bug on all cores and print the seeds needed. Return 1 if one was missed."""
     began, missed, width = time.monotonic(), 0, max(len(bug.name) for bug in simulator.bugs)
     print(f"{'a node that':<{width}}  seeds  oracle        what it said", flush=True)
     with _pool(simulator) as pool:
@@ -156,18 +159,18 @@ def print_table(simulator: Simulator) -> int:
 
 
 _own: list[Simulator] = []
-"""The simulator of a process of the pool."""
+"""Holds the simulator in a worker process of the pool."""
 
 
 def _pool(simulator: Simulator) -> ProcessPoolExecutor:
-    # Only a fork can be given bugs, which are functions without a name, and what was put in the place of others.
+    # Workers must be forked: bugs contain lambdas, which cannot be pickled, and the monkeypatches must be inherited.
     context = multiprocessing.get_context("fork")
     return ProcessPoolExecutor(os.cpu_count(), context, initializer=_begin, initargs=(simulator,))
 
 
 def _begin(simulator: Simulator) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends the pool
-    # A world is dropped as a whole; looking all the time for what it has dropped so far costs a tenth.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent shuts the pool down
+    # A world is freed as a whole. Frequent garbage collection during a run would cost a tenth of the time.
     gc.set_threshold(100_000, 50, 100)
     _own[:] = [simulator]
 

@@ -1,4 +1,4 @@
-"""What is the same for everybody is computed once: encodings and signatures of one message, however many receive it."""
+"""Install the speedups of ``shortcuts`` for every simulation test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log of messages on a disk that keeps what was synced, and any beginning of what was being written."""
+"""A simulated write-ahead log. A crash keeps all synced records and a random prefix of the sync in progress."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SLOW_SYNC_MS = (250, 900, 2000)
 
 
 class Disk:
-    """Records are appended at once and durable after a sync; one sync covers all that was appended before it began."""
+    """An append-only log with group commit: one sync covers all records that were appended before it started."""
 
     def __init__(self, kernel: Kernel, name: str):
         self._kernel = kernel
@@ -27,13 +27,13 @@ class Disk:
         self.signatures: dict[bytes, None] = {}
 
     def append(self, record: Record, then: Callable[[], object]) -> None:
-        """Appends the record and calls back once it is durable, unless a crash comes first."""
+        """Append a record and call ``then`` once it is durable, unless a crash comes first."""
         self._waiting.append((record, then))
         if not self._syncing:
             self._sync()
 
     def crash(self) -> None:
-        """Loses what was not synced, but for a beginning of it that happened to be written."""
+        """Lose the unsynced records, except for a random prefix of those that were being synced."""
         self._life += 1
         if self._syncing:
             self._kernel.reach("lost records")

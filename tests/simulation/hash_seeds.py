@@ -1,4 +1,4 @@
-"""Whether the order of sets and the ids of objects show, in one process or another."""
+"""Run code under different hash seeds, to detect a dependence on set order or object ids."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def outputs(code: str) -> set[str]:
-    """Returns what the code prints in processes of their own, each with another hash seed of Python."""
+    """Run Python code in two subprocesses with different PYTHONHASHSEED values, and return the distinct outputs."""
     path = os.pathsep.join([str(ROOT), str(ROOT / "node")])
     return {
         subprocess.run(

@@ -1,4 +1,4 @@
-"""What happened in one run, for people: the last marks always, everything including messages when it is asked for."""
+"""The readable trace of a run. It keeps the last events by default, or all events and messages on request."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from agentworld_core.messages import PREVOTE, Blocks, Directory, ProposalBody, R
 Frame = tuple[str, bytes]
 MARKS_KEPT = 60
 CHATTER = ("head", "want", "get-votes")
-"""Messages that are sent again and again and rarely tell anything; left out of a history unless it is a full one."""
+"""Periodic messages that are rarely informative. They are printed only at trace level 2."""
 
 
 @dataclass(frozen=True)
 class Mark:
-    """Something that happened at a lane: a node, the network, the lease service or the world."""
+    """An event in the history. ``lane`` is where it happened: a node, the network, the lease service or the world."""
 
     at: int
     lane: str
@@ -30,7 +30,7 @@ class Mark:
 
 @dataclass
 class Leg:
-    """The way of a message to one of its receivers; ``arrives_at`` is None for one that is lost."""
+    """The delivery of a message to one receiver. ``arrives_at`` is None if the message was dropped."""
 
     target: str
     arrives_at: int | None
@@ -44,7 +44,7 @@ class Leg:
 
 @dataclass(frozen=True)
 class Sent:
-    """A message that left a lane, and its legs."""
+    """A sent message and its deliveries."""
 
     at: int
     lane: str
@@ -55,25 +55,24 @@ class Sent:
 
 
 class History:
-    """Marks and messages in the order in which they happened; messages only where ``full`` is set."""
+    """Events and messages in chronological order. Without ``full``, it keeps only the last MARKS_KEPT events."""
 
     def __init__(self, *, full: bool = False):
         self.full = full
         self.items: deque[Mark | Sent] = deque(maxlen=None if full else MARKS_KEPT)
 
     def add(self, item: Mark | Sent) -> None:
-        """Adds what happened last."""
         self.items.append(item)
 
     def send(self, at: int, lane: str, frame: Frame) -> Sent:
-        """Adds a message that leaves now; its legs are added by the network."""
+        """Record a message that is sent now. The network adds its deliveries to the returned entry."""
         text, height = describe(frame)
         sent = Sent(at, lane, frame[0], text, height)
         self.items.append(sent)
         return sent
 
     def lines(self, *, chatter: bool = False) -> Iterator[str]:
-        """Yields one line for each thing that happened."""
+        """Yield one line for each entry. Periodic messages are included only with ``chatter``."""
         for item in self.items:
             if isinstance(item, Mark):
                 yield f"{item.at:>7}  {item.lane:<8} {item.kind:<10} {item.text}"
@@ -83,7 +82,7 @@ class History:
 
 
 def describe(frame: Frame) -> tuple[str, int]:
-    """Returns what a frame says, in a few words, and the height that it is about (0 for none)."""
+    """Return a short description of a frame, and the height that it refers to (0 for none)."""
     kind, data = frame
     match kind:
         case "vote":

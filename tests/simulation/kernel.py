@@ -1,4 +1,4 @@
-"""Virtual time: one queue of events, one seed, and nothing else that could make two runs differ."""
+"""The discrete-event scheduler. It runs on virtual time, and the seed is its only source of randomness."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MOST_EVENTS = 1_000_000
 
 
 class Violation(AssertionError):
-    """An invariant does not hold."""
+    """An invariant was violated."""
 
     def __init__(self, invariant: str, says: str):
         super().__init__(f"{invariant}: {says}")
@@ -22,7 +22,7 @@ class Violation(AssertionError):
 
 
 class Kernel:
-    """A heap of (virtual milliseconds, draw, number, action); equal times are put in an order drawn from the seed."""
+    """An event queue ordered by virtual milliseconds. Simultaneous events run in an order drawn from the seed."""
 
     def __init__(self, seed: int, history: History):
         self.seed = seed
@@ -37,25 +37,28 @@ class Kernel:
         self.reached: dict[str, int] = {}
 
     def rng(self, purpose: str) -> random.Random:
-        """A stream of its own for every purpose, so that one more draw here changes nothing there."""
+        """Return an independent random stream, so that an extra draw for one purpose does not affect the others."""
         return random.Random(f"{self.seed}/{purpose}")
 
     def after(self, delay: int, action: Callable[[], object]) -> None:
-        """Does something later."""
+        """Schedule ``action`` to run in ``delay`` virtual milliseconds."""
         self._count += 1
         heapq.heappush(self._heap, (self.now + max(delay, 0), self._draw(), self._count, action))
 
     def note(self, lane: str, kind: str, text: str, *, height: int = 0) -> None:
-        """Adds something that happened to the history."""
+        """Record an event in the history and the fingerprint."""
         self._digest.update(f"{self.now} {lane} {kind} {text}\n".encode())
         self.history.add(Mark(self.now, lane, kind, text, height))
 
     def reach(self, name: str) -> None:
-        """Counts that a rare state was reached, so that a test can tell whether the chaos is any good."""
+        """Count that a rare state was reached, so that tests can check the simulator's coverage."""
         self.reached[name] = self.reached.get(name, 0) + 1
 
     def run(self, until: int, *, done: Callable[[], bool] = lambda: False) -> bool:
-        """Runs to a time; True as soon as ``done`` says so, which is asked whenever ``progress`` was made."""
+        """Run events until the virtual time ``until``, and return whether ``done`` holds.
+
+        ``done`` is also checked whenever ``progress`` changes, and ends the run early.
+        """
         heap, pop, seen = self._heap, heapq.heappop, self.progress
         if done():
             return True
@@ -74,5 +77,5 @@ class Kernel:
 
     @property
     def digest(self) -> str:
-        """A fingerprint of everything noted so far, and of how many events it took."""
+        """A fingerprint of all recorded events, followed by the number of events that were run."""
         return f"{self._digest.hexdigest()[:32]}/{self.events}"

@@ -1,4 +1,4 @@
-"""The lease service: a record with compare-and-swap that can be slow, away, lost, or split in two."""
+"""A simulated lease service: a compare-and-swap record that can be unavailable, deleted, edited or split."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.simulation.kernel import Kernel
 
 
 class LeaseStore:
-    """One record; during a split every node sees one of two, which then disagree."""
+    """Holds the lease record. During a split there are two records, and each node sees one of them."""
 
     def __init__(self, kernel: Kernel):
         self._kernel = kernel
@@ -20,11 +20,11 @@ class LeaseStore:
         self.may_have_two_holders = False
 
     def read(self, node: str) -> LeaseRecord | None:
-        """Returns what the node reads."""
+        """Return the record that this node sees, or None if there is none."""
         return self._records[self._halves.get(node, 0)]
 
     def write(self, node: str, wish: LeaseWrite) -> LeaseRecord | None:
-        """Writes if the version is as expected; None where it is not."""
+        """Write the record and return it, or return None if its version is not the expected one."""
         half = self._halves.get(node, 0)
         record = self._records[half]
         if wish.expected_version != (record.version if record is not None else None):
@@ -39,13 +39,13 @@ class LeaseStore:
         return stored
 
     def lose(self) -> None:
-        """Forgets the record, as when somebody deletes the object."""
+        """Delete the record, as an administrator might delete the Lease object."""
         self._kernel.note("lease", "deleted", "")
         self._records[0] = None
         self.may_have_two_holders = True
 
     def edit(self, *, holder: str | None, term: int) -> None:
-        """Writes what nobody asked for, as when somebody edits the object by hand."""
+        """Overwrite the holder and term, as an administrator might edit the Lease object."""
         record = self._records[0]
         if record is None:
             return
@@ -56,16 +56,16 @@ class LeaseStore:
 
     @property
     def record(self) -> LeaseRecord | None:
-        """The record, or the first of two."""
+        """The record. During a split, this is the one of half 0."""
         return self._records[0]
 
     def split(self, half: dict[str, int]) -> None:
-        """Lets some nodes see a record of their own from now on."""
+        """Split the record in two. ``half`` assigns each node to half 0 or 1."""
         self._kernel.note("lease", "split", " ".join(f"{name}:{side}" for name, side in half.items()))
         self._halves = half
         self._records[1] = self._records[0]
         self.may_have_two_holders = True
 
     def join(self) -> None:
-        """Lets all nodes see the first record again."""
+        """End a split, so that all nodes see the record of half 0 again."""
         self._halves = {}

@@ -1,4 +1,4 @@
-"""A network that loses, repeats, garbles, delays and reorders, and falls apart in every shape."""
+"""A simulated network that drops, duplicates, corrupts, delays and reorders frames, and can be partitioned."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ UNSIGNED = ("get-votes", "report")
 
 
 class Net:
-    """Delivers frames between named ends; a frame is a kind and bytes, so that encoding is always exercised."""
+    """Delivers frames between named endpoints ("ends").
+
+    A frame is a kind and bytes, so the codec is always exercised.
+    """
 
     def __init__(self, kernel: Kernel, conditions: NetworkConditions):
         self._kernel = kernel
@@ -33,7 +36,11 @@ class Net:
         self.set_conditions(conditions)
 
     def attach(self, end: str, deliver: Deliver) -> None:
-        """Adds an end; ``deliver`` is called with the sender and the frame and says what became of it, if anything."""
+        """Add an endpoint.
+
+        ``deliver`` is called with the sender and the frame. It returns a note for the history, such as an error code,
+        or "".
+        """
         for other in self._ends if self._conditions.uneven else ():
             self._extra[other, end] = self._rng.randrange(SLOWEST_LINK_MS)
             self._extra[end, other] = self._rng.randrange(SLOWEST_LINK_MS)
@@ -42,18 +49,18 @@ class Net:
 
     @property
     def ends(self) -> list[str]:
-        """All ends, in the order in which they were added."""
+        """All endpoints, in the order in which they were attached."""
         return list(self._ends)
 
     def set_conditions(self, conditions: NetworkConditions) -> None:
-        """Changes what happens to messages from now on."""
+        """Set the conditions for frames that are sent from now on."""
         self._conditions = conditions
         self._lost = conditions.loss
         self._repeated = self._lost + conditions.repeat
         self._garbled = self._repeated + conditions.garble
 
     def split(self, groups: Sequence[Sequence[str]]) -> None:
-        """Lets only the ends of one group reach each other; an end may be in several, one in none is alone."""
+        """Partition the network into groups. An endpoint may be in several groups, and is isolated if it is in none."""
         together = {(one, other) for group in groups for one in group for other in group}
         self.cut(
             ((one, other) for one in self._ends for other in self._others[one] if (one, other) not in together),
@@ -61,35 +68,35 @@ class Net:
         )
 
     def cut(self, links: Iterable[tuple[str, str]], *, says: str) -> None:
-        """Lets nothing pass in these directions, and everything in all others."""
+        """Block exactly these directed links, and open all others."""
         self._cut = set(links)
         self._kernel.note("net", "cut", says)
 
     def clog(self, end: str, until: int) -> None:
-        """Holds up what arrives at the end until then."""
+        """Delay all frames to an endpoint until the virtual time ``until``."""
         self._clogged[end] = until
         self._kernel.note("net", "clog", f"what is for {end} waits until {until}")
 
     def join(self) -> None:
-        """Lets everybody reach everybody."""
+        """Remove all partitions and clogs."""
         if self._cut or self._clogged:
             self._cut = set()
             self._clogged = {}
             self._kernel.note("net", "joins", "")
 
     def flush(self) -> None:
-        """Lose every frame that is on its way."""
+        """Drop every frame that is in flight."""
         self._flushes += 1
 
     def broadcast(self, source: str, frame: Frame) -> None:
-        """Sends a frame to all other ends."""
+        """Send a frame to all other endpoints."""
         kernel = self._kernel
         sent = kernel.history.send(kernel.now, source, frame) if kernel.history.full else None
         for end in self._others[source]:
             self._leave(source, end, frame, sent)
 
     def send(self, source: str, target: str, frame: Frame) -> None:
-        """Sends a frame to one end."""
+        """Send a frame to one endpoint."""
         kernel = self._kernel
         self._leave(
             source, target, frame, kernel.history.send(kernel.now, source, frame) if kernel.history.full else None

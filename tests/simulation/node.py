@@ -1,4 +1,4 @@
-"""One node: the production engine and lease keeper on a simulated disk, network and clock."""
+"""A simulated node: the production consensus engine and lease keeper on a simulated disk, network and clock."""
 
 from __future__ import annotations
 
@@ -89,19 +89,22 @@ GENERATIONS = 4
 
 @functools.cache
 def key_of(name: str, generation: int) -> Ed25519Signer:
-    """The key that a member has in a generation."""
+    """Return a member's key of this generation."""
     return signer(name if generation == 1 else f"{name}/{generation}")
 
 
 @functools.cache
 def keys_of(name: str) -> dict[str, Ed25519Signer]:
-    """All keys that a member may come to have, by key id."""
+    """Return the keys of all generations that a member can have, by key id."""
     keys = [key_of(name, generation) for generation in range(1, GENERATIONS + 1)]
     return {key.key_id: key for key in keys}
 
 
 class SimNode:
-    """A node under a name (its member id) at an end of the network."""
+    """Runs the consensus engine and performs its effects.
+
+    ``name`` is the member id and ``end`` the network endpoint. They differ only for twins.
+    """
 
     honest = True
 
@@ -120,10 +123,10 @@ class SimNode:
         self.paused_until = 0
         world.net.attach(end, self.receive)
 
-    # Life
+    # Lifecycle
 
     def boot(self) -> None:
-        """Starts from what is on disk."""
+        """Start the node from the contents of its disk."""
         self.up = True
         self.life += 1
         self.timers: dict[str, int] = {}
@@ -160,12 +163,11 @@ class SimNode:
         self.world.oracles.booted(self)
 
     def boot_if_down(self) -> None:
-        """Starts it unless it runs."""
         if not self.up:
             self.boot()
 
     def crash(self) -> None:
-        """Loses memory and whatever was not synced."""
+        """Stop the node, losing its memory and its unsynced writes."""
         self.kernel.note(self.end, "crashes", "")
         self.world.oracles.accusations.crashed(self)
         self.up = False
@@ -174,11 +176,11 @@ class SimNode:
 
     @property
     def now(self) -> int:
-        """This node's monotonic clock."""
+        """This node's monotonic clock in milliseconds, with its drift and jumps."""
         return int(self.clock_start + self.kernel.now * self.clock_rate)
 
     def later(self, delay: int, action: Callable[[], object]) -> None:
-        """Does something after a delay of its own clock, unless it has crashed by then; a pause holds it up."""
+        """Run ``action`` after ``delay`` ms on the node's clock. A crash cancels it, and a pause postpones it."""
         life = self.life
 
         def run() -> None:
@@ -192,7 +194,7 @@ class SimNode:
         self.kernel.after(int(delay / self.clock_rate), run)
 
     def every(self, interval: int, action: Callable[[], None]) -> None:
-        """Does something again and again until it crashes."""
+        """Run ``action`` every ``interval`` ms until the node crashes."""
 
         def run() -> None:
             action()
@@ -201,7 +203,7 @@ class SimNode:
         self.later(self.rng.randrange(interval), run)
 
     def read_disk(self) -> DurableVotes:
-        """Takes up the chain that is on disk, and returns the votes for the heights above it."""
+        """Load the chain and revocations from disk, and return the stored votes for uncommitted heights."""
         votes: list[PersistVote] = []
         proposals: list[ProposalBody] = []
         for record in self.disk.records:
@@ -224,7 +226,7 @@ class SimNode:
     # Consensus
 
     def durable_votes(self) -> DurableVotes:
-        """Returns what the log holds for the heights that are not committed."""
+        """Return the stored votes, proposals and locks of uncommitted heights. Planted bugs override this."""
         return self.stored
 
     def vote_record(self) -> VoteRecord:
@@ -247,21 +249,21 @@ class SimNode:
             self.send(("get-votes", encode_value(self.name)))
 
     def signer_at(self, height: int) -> Ed25519Signer | None:
-        """Returns the newest key that counts for this node at the height, if it has one."""
+        """Return this node's newest valid key at a height, or None if it has none."""
         member, revoked = find_member(self.chain.directory_at(height), self.name), self.chain.revoked
         usable = [key for key in member.keys if key.key_id not in revoked] if member is not None else []
         newest = max(usable, key=lambda key: key.generation, default=None)
         return self.keys[newest.key_id] if newest is not None else None
 
     def start_height(self, certificate: CommitCertificate | None = None) -> None:
-        """Tells the engine that the next height begins, and how the one before was decided."""
+        """Start the next height in the engine. ``certificate`` is the one that decided the previous height."""
         height = self.chain.height + 1
         self.await_beat()
         self.update_work()
         self.step(HeightStarted(height, self.chain.directory_at(height), self.chain.state.round, certificate))
 
     def await_beat(self) -> None:
-        """Lets the beat after the head be work once its time has come."""
+        """Schedule the next beat, which counts as pending work once it is due."""
         self.beat_due_ms, head, last = 0, self.chain.height, last_beat(self.chain.state.tree)
         if last is None:
             return
@@ -275,7 +277,7 @@ class SimNode:
         self.later(max(due_ms - self.chain.state.time_ms, 0), due)
 
     def step(self, event: Event) -> None:
-        """Gives the engine an event and carries out what it asks for."""
+        """Pass an event to the engine and perform the resulting effects."""
         if isinstance(event, VoteReceived):
             self.world.oracles.vote_accepted(self, event)
             if event.vote.height == self.engine.height:
@@ -350,7 +352,7 @@ class SimNode:
         if effect.height != self.chain.height + 1 or key is None:
             return
         if effect.round.attempt < SEQUENCER_ATTEMPTS and self.successor is not None:
-            return  # about to give the lease away
+            return  # it is about to hand the lease over
         actions = tuple(self.pool.values())[:ACTIONS_IN_A_BLOCK]
         directory = self.wanted_directory if self.may_change_directory() else None
         made = self.chain.build(
@@ -379,7 +381,7 @@ class SimNode:
         self.step(ProposalValidated(body.proposal.height, body.proposal.block_hash, not wrong))
 
     def take_in(self, action: ActionEnvelope) -> None:
-        """Lets an action of a client wait for a block, if it is news and there is room."""
+        """Add a client's action to the mempool, unless it is already applied or the mempool is full."""
         if action.action_id not in self.chain.applied and len(self.pool) < MOST_WAITING:
             self.pool[action.action_id] = action
             self.update_work()
@@ -396,7 +398,7 @@ class SimNode:
             self.step(WorkPending(pending))
 
     def commit(self, bundle: BlockBundle) -> None:
-        """Stores a decided block, and takes it up once it is stored."""
+        """Write a decided block to disk, and apply it once it is durable."""
         if not self.committing and bundle.block.height == self.chain.height + 1:
             self.committing = True
             self.disk.append(bundle, lambda: self.take_up(bundle))
@@ -413,10 +415,10 @@ class SimNode:
         self.kernel.note(self.end, "commits", says, height=block.height)
         self.start_height(certificate)
 
-    # Timers of the shell
+    # Periodic tasks
 
     def announce(self) -> None:
-        """Says how far it has come, and what governance has told it."""
+        """Broadcast the node's height, its revocations and its pending directory, and check its memory use."""
         self.world.oracles.remembered(self)
         self.send(("head", encode_value(self.chain.height)))
         for statement in self.chain.revocations.statements:
@@ -425,7 +427,7 @@ class SimNode:
             self.send(("directory", encode(self.wanted_directory)))
 
     def keep_lease(self) -> None:
-        """One turn of the lease loop; the write takes a while, and its answer may be lost."""
+        """Run one iteration of the lease loop. A write takes some time, and its response may be lost."""
         if self.world.scenario.leaseless:
             return
         store = self.world.lease_store
@@ -459,7 +461,7 @@ class SimNode:
         self.later(self.rng.choice((1, 5, 100)), arrive)
 
     def hand_over(self, successor: str) -> None:
-        """Makes another validator the holder with the next turn of the lease loop, if that comes to something."""
+        """Hand the lease over to ``successor`` in the lease loop, giving up after TRANSFER_MS."""
         self.successor = successor
 
         def end() -> None:

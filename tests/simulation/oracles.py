@@ -1,6 +1,7 @@
-"""What must hold in every run, judged from outside and as soon as it can be seen; ORACLES names them.
+"""The invariants of every run, which ORACLES lists. Each is checked as soon as a violation can be observed.
 
-They know nothing of how production decides: quorums, effective heights and links are computed here once more.
+Quorums, activation heights and parent links are computed independently here, so that a bug in the production code
+cannot hide itself.
 """
 
 from __future__ import annotations
@@ -54,14 +55,14 @@ ORACLES = {
 
 
 def needed_weight(directory: Directory) -> int:
-    """The quorum, computed here on its own so that a wrong one in the product is noticed."""
+    """Return the quorum weight, computed independently so that a wrong quorum in the production code is detected."""
     total = sum(member.weight for member in directory.members)
     over = (2, 3) if directory.fault_model == BYZANTINE else (1, 2)
     return next(weight for weight in range(total + 1) if weight * over[1] > total * over[0])
 
 
 class Oracles:
-    """Watches a world; every method raises Violation when something is wrong."""
+    """Checks the events that nodes report through these methods, and raises Violation when an invariant breaks."""
 
     def __init__(self, world: World):
         self.world = world
@@ -95,7 +96,7 @@ class Oracles:
         self._check_lock(node, vote, round_)
 
     def disk_lost(self, node: SimNode) -> None:
-        """Release a validator from its earlier messages. Any node that holds one still reports a contradiction."""
+        """Stop checking a validator against its earlier messages. A node that holds one still reports a conflict."""
         self.lost_locks[node.name] = max(self.lost_locks.get(node.name, 0), node.chain.height + 1)
         self.forgotten |= {(place, value): None for place, value in self.cast.items() if place[0] == node.name}
         for signed in (self.cast, self.proposed, self.reached):
@@ -162,12 +163,12 @@ class Oracles:
         return False
 
     def vote_heard(self, node: SimNode, vote: Vote) -> None:
-        """A vote has arrived, maybe a forged one."""
+        """Record a received vote, which may be forged."""
         if node.honest and self.world.faulty:
             self.accusations.heard(node, vote)
 
     def proposal_accepted(self, node: SimNode, proposal: Proposal) -> None:
-        """A node takes in a verified proposal."""
+        """Record that a node has accepted a verified proposal."""
         if node.honest and self.world.faulty:
             self.accusations.offered(node, proposal)
 
@@ -182,7 +183,7 @@ class Oracles:
             raise Violation("SIGN", f"evidence against the honest {name}")
 
     def decided(self, node: SimNode, certificate: CommitCertificate) -> None:
-        """A node's own engine has decided: not with votes that came after it knew their key to be revoked."""
+        """Check that a node's own decision uses no vote that arrived after it knew the key was revoked."""
         known, in_time = self.known_revocations.get(node.end, {}), self.accepted.get(node.end, {})
         late = [vote for vote in certificate.votes if vote.key_id in known and vote.signature not in in_time]
         if node.honest and late:
@@ -218,7 +219,7 @@ class Oracles:
                 self.world.kernel.reach("decided in a later round")
 
     def _check_valid(self, bundle: BlockBundle, block_hash: str) -> None:
-        """The first time a block is committed: is it one that could be?"""
+        """Check a block's validity when the first node commits it."""
         block, batch, height = bundle.block, bundle.batch, bundle.block.height
         directory = self.directory_at(height)
         parent = self.blocks.get(height - 1, self.world.beginning.block_hash)
@@ -257,11 +258,12 @@ class Oracles:
 
     def booted(self, node: SimNode) -> None:
         for vote in node.stored.votes if node.honest else ():
-            # Durable before the crash, though it may never have been sent: it binds all the same.
+            # A vote that was durable before the crash is binding, even if it was never sent.
             self._note_cast(node, vote)
         term = 0
         for bundle in node.chain.bundles if node.honest else ():
-            # Among them may be some that were on disk before the sync was: it never said so, and now it does.
+            # A block may have reached the disk before its sync completed. The node never reported that commit, so check
+            # it now.
             self._check_block(node, bundle, term=term)
             term = bundle.block.term
 
@@ -288,7 +290,7 @@ class Oracles:
     # Memory
 
     def remembered(self, node: SimNode) -> None:
-        """Compares what a node holds in memory with what its members alone account for."""
+        """Check that the node's memory use is bounded by the number of members."""
         if not node.honest:
             return
         members = len(self.world.honest) + len(self.world.faulty) + MEMBERS_LEFT
@@ -299,10 +301,10 @@ class Oracles:
 
 
 MEMBERS_LEFT = 3
-"""Members of the past, for whom there may still be something."""
+"""An allowance for removed members, for which a node may still hold state."""
 
 MOST_OF_ONE = {"votes of one": 2 * 2 * (2 * 8 + 4 + 2), "rounds of one": 64 + 4 + 16 + 2, "own votes": 64 + 2 * 16}
-"""The most that one validator may make a node remember: values, phases and rounds, as ``consensus.votes`` says."""
+"""The most state that a single validator can make a node hold, according to the limits in ``consensus.votes``."""
 
 MOST_PER_MEMBER = {
     "reported offences": 1,
@@ -310,11 +312,11 @@ MOST_PER_MEMBER = {
     "verdicts": 3 * 4,
     "votes for the next height": 8,
 }
-"""The most that a node may remember for each member."""
+"""The most state that a node may hold per member."""
 
 
 def count_memory(node: SimNode) -> dict[str, int]:
-    """Returns how many things of each kind a node holds in memory."""
+    """Return the sizes of the engine's in-memory collections, by kind."""
     voting = node.engine._voting
     if voting is None:
         return {}

@@ -1,4 +1,4 @@
-"""Runs one world by its seed, as it is or with a bug planted."""
+"""Run the world of one seed, optionally with a planted bug."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ SEEDS_PER_REPEAT = 100
 
 @dataclass(frozen=True)
 class Run:
-    """One world after it has run, with what was wrong, if anything."""
+    """A finished world, and its violation if there was one."""
 
     world: World
     violation: Violation | None
 
 
 def run_seed(seed: int, setup: Setup | None = None) -> Run:
-    """Runs one world; an error that nobody caught is a violation as well."""
+    """Run one world. An uncaught exception is returned as a violation of ERROR."""
     world = World(seed, setup)
     try:
         world.run()
     except Violation as found:
         violation = found
-    except Exception as error:  # noqa: BLE001 - whatever production raises here, it would have ended a node
+    except Exception as error:  # noqa: BLE001 - any exception from production code would have crashed a node
         place = traceback.extract_tb(error.__traceback__)[-1]
         says = f"{type(error).__name__} at {os.path.basename(place.filename)}:{place.lineno}: {error}"
         violation = Violation("ERROR", says)
@@ -46,12 +46,12 @@ def run_seed(seed: int, setup: Setup | None = None) -> Run:
 
 
 def setup_of(bug: Bug | None, *, history: bool = False) -> Setup:
-    """Returns what the bug's worlds are made with."""
+    """Return the setup that a planted bug needs, or the default setup for None."""
     return Setup(history=history) if bug is None else Setup(bug.node_class, bug.where, history)
 
 
 def run_with(bug: Bug | None, seed: int, setup: Setup | None = None) -> Run:
-    """Runs a seed with the bug planted, if there is one; what is broken is mended afterwards."""
+    """Run a seed with the bug planted, if there is one, and undo its patches afterwards."""
     with pytest.MonkeyPatch.context() as patch:
         if bug is not None:
             bug.patch(patch)
@@ -59,7 +59,7 @@ def run_with(bug: Bug | None, seed: int, setup: Setup | None = None) -> Run:
 
 
 def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0) -> Outcome:
-    """Runs a seed for the command; every hundredth twice, since a seed is a history."""
+    """Run a seed for the command line. Every hundredth seed runs twice, to check determinism."""
     run = run_with(bug, seed, setup_of(bug, history=trace > 0))
     kernel, violation = run.world.kernel, run.violation
     is_repeated = seed % SEEDS_PER_REPEAT == 0 and not (trace or bug or violation)

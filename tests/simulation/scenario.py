@@ -1,4 +1,7 @@
-"""What one seed turns on: a random subset of the faults at random strength, so that each has room to do harm."""
+"""Scenarios for swarm testing: each seed enables a random subset of the faults, with random weights.
+
+With all faults enabled at once, the frequent ones would keep the others from having any effect.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ FAULTS = {
     "lost-disk": "a validator returns with its keys and an empty disk",
     "stale-disk": "a validator returns with an earlier copy of its disk",
 }
-"""The faults that are drawn again and again while chaos lasts."""
+"""The faults that can be injected during the chaos phase, with their descriptions for ``--help``."""
 
 DISK_LOSSES = ("lost-disk", "stale-disk")
 """A lost disk counts as a faulty validator, so only worlds without malicious validators draw these faults."""
@@ -48,18 +51,18 @@ LIES = {
     "withheld-votes": "votes for no block",
     "keeps-the-lease": "never gives the lease up, and proposes nothing while it holds it",
 }
-"""What a malicious validator does besides running twice with one key, which all of them do."""
+"""The optional misbehavior of Byzantine validators. All of them also run as two nodes with one key."""
 
 
 RECOVERY_MS = 60_000
-"""After healing an action must be committed by all within so much."""
+"""After healing, all honest nodes must commit an action within this time."""
 AMONG_LIARS_MS = 120_000
-"""The same where malicious validators go on lying: they cost attempts, each of ten seconds once timeouts have grown."""
+"""The recovery time while Byzantine validators keep lying. Each attempt they spoil costs up to ten seconds."""
 
 
 @dataclass(frozen=True)
 class NetworkConditions:
-    """What the network does to a message when nothing is cut: shares of 1, and milliseconds."""
+    """The behavior of working links. Floats are probabilities, and integers are milliseconds."""
 
     loss: float = 0.0
     repeat: float = 0.0
@@ -75,7 +78,7 @@ CALM = NetworkConditions()
 
 @dataclass(frozen=True)
 class Scenario:
-    """Who takes part and what goes wrong; ``faults`` says how often each kind is chosen against the others."""
+    """The members and faults of one run. The values of ``members``, ``faults`` and ``lies`` are weights."""
 
     members: dict[str, int]
     fault_model: str = BYZANTINE
@@ -97,25 +100,25 @@ class Scenario:
 
     @property
     def spare(self) -> int:
-        """The weight that may be malicious."""
+        """The Byzantine weight that the fault model tolerates."""
         total = sum(self.members.values())
         return 0 if self.fault_model == CRASH else (total - 1) // 3
 
     @property
     def loses_disks(self) -> bool:
-        """True if disks may be lost.
+        """Whether disks may be lost.
 
-        Only then do validators recover their votes. Elsewhere the recovery would hide a validator that forgets its
-        votes in an ordinary crash.
+        Only then do validators run vote recovery. In other scenarios, it would hide a validator that forgets its votes
+        in an ordinary crash.
         """
         return any(kind in self.faults for kind in DISK_LOSSES)
 
     def with_(self, **changes: object) -> Scenario:
-        """Returns the scenario with some fields changed."""
+        """Return a copy with these fields changed."""
         return dataclasses.replace(self, **changes)  # type: ignore[arg-type]
 
     def describe(self) -> list[str]:
-        """Returns what is unusual about the scenario, one line each."""
+        """Return lines that describe the members and the settings that differ from the defaults."""
         lines = [f"members {' '.join(f'{n}x{w}' for n, w in self.members.items())}, fault model {self.fault_model}"]
         if self.faulty:
             lies = ", ".join(f"{kind} {share:g}" for kind, share in self.lies.items())
@@ -138,7 +141,7 @@ class Scenario:
 
 
 def draw(rng: random.Random) -> Scenario:
-    """Draws a scenario."""
+    """Draw a random scenario."""
     crash_model = rng.random() < 0.15
     count = rng.choice((1, 3, 5)) if crash_model else rng.choice((1, 4, 4, 4, 5, 7))
     heavy = rng.random() < 0.3
@@ -170,7 +173,7 @@ def draw(rng: random.Random) -> Scenario:
 
 
 def _subset(rng: random.Random, kinds: list[str], chance: float) -> dict[str, float]:
-    """Returns some kinds, each with how often it is chosen against the others."""
+    """Include each kind with probability ``chance``, and give it a random weight."""
     return {kind: rng.choice((0.3, 1.0, 1.0, 3.0)) for kind in kinds if rng.random() < chance}
 
 

@@ -1,7 +1,7 @@
-"""What is the same for everybody is computed once, and signatures are keyed hashes: the same answers, faster.
+"""Speedups for the simulators: memoized pure functions, and keyed hashes in place of signatures.
 
-Only a run of all nodes in one process profits from the first. The second leaves out nothing that is decided: whether a
-signature verifies still depends on its key and on every byte that is signed.
+Memoization pays off because all nodes run in one process and handle the same messages. Keyed hashes change no decision:
+whether a signature verifies still depends on the key and on every signed byte.
 """
 
 from __future__ import annotations
@@ -23,27 +23,28 @@ REMEMBERED = 20_000
 
 
 def keyed_hash(public_key: bytes, data: bytes) -> bytes:
-    """Stands in for an Ed25519 signature: 64 bytes that depend on the key and on all of the data."""
+    """Return a stand-in for an Ed25519 signature: 64 bytes that depend on the key and on all of the data."""
     half = digest(public_key + data)
     return half + digest(half)
 
 
 def sign_quickly(self: signing.Ed25519Signer, data: bytes) -> bytes:
-    """Stands in for Ed25519Signer.sign."""
+    """Sign with a keyed hash, in place of ``Ed25519Signer.sign``."""
     return keyed_hash(self.public_key, data)
 
 
 def verify_quickly(public_key: bytes, signature: bytes, data: bytes) -> bool:
-    """Stands in for verify_bytes."""
+    """Verify a keyed hash, in place of ``verify_bytes``."""
     return len(public_key) == 32 and signature == keyed_hash(public_key, data)
 
 
 def install(replace: Callable[[Any, str, Any], None]) -> None:
-    """Puts remembering and quicker versions in the place of the functions that cost most."""
+    """Replace the most expensive functions with fast or memoized versions. ``replace`` acts like ``setattr``."""
     replace(signing.Ed25519Signer, "sign", sign_quickly)
     for module in (signing, certificates, actions):
         replace(module, "verify_bytes", verify_quickly)
-    replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))  # which knows real ones only
+    # The Rust extension accepts only real signatures.
+    replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))
     replace(certificates, "verify", functools.lru_cache(REMEMBERED)(signing.verify))
     encode = functools.lru_cache(REMEMBERED)(codec.encode)
     for module in (certificates, mempool, node, chain, oracles, adversary):

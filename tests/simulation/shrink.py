@@ -1,4 +1,4 @@
-"""Makes a failing run small: fewer faults, lies, members, actions and chaos steps, while the same goes wrong."""
+"""Shrink a failing run: remove faults, lies, members, actions and chaos steps while the same invariant fails."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Attempt = Callable[[Setup], Run]
 
 @dataclass(frozen=True)
 class Smallest:
-    """The smallest run found, with its full history, and what it took: runs, and lines of history before and after."""
+    """The smallest failing run found, the number of runs tried, and the history's length before and after."""
 
     run: Run
     tries: int
@@ -25,7 +25,7 @@ class Smallest:
 
 
 def shrink(attempt: Attempt, setup: Setup, *, most_tries: int = MOST_TRIES) -> Smallest | None:
-    """Returns the smallest run that violates the same invariant as the one of ``setup``; None when that one is fine.
+    """Return the smallest run found that violates the same invariant, or None if ``setup`` violates none.
 
     ``attempt`` runs the seed with a setup. Every candidate is the same seed with a simpler scenario.
     """
@@ -57,7 +57,7 @@ def _lines(run: Run) -> int:
 
 
 def _simpler(run: Run) -> Iterator[Scenario]:
-    """Yields scenarios that are a step simpler than the one of the run, the boldest steps first."""
+    """Yield scenarios that are one step simpler than the run's, with the largest reductions first."""
     scenario = run.world.scenario
     yield from _less_time(run, scenario)
     for field in ("faults", "lies"):
@@ -87,7 +87,7 @@ def _simpler(run: Run) -> Iterator[Scenario]:
 def _less_time(run: Run, scenario: Scenario) -> Iterator[Scenario]:
     now = run.world.kernel.now
     if now < scenario.chaos_ms:
-        yield scenario.with_(chaos_ms=now)  # what would have come later cannot have mattered
+        yield scenario.with_(chaos_ms=now)  # faults after the violation cannot have caused it
     if scenario.chaos_ms > 500:
         yield scenario.with_(chaos_ms=scenario.chaos_ms // 2)
 
@@ -110,7 +110,7 @@ def _fewer_actions(run: Run, scenario: Scenario) -> Iterator[Scenario]:
 
 
 def _fewer_steps(run: Run, scenario: Scenario) -> Iterator[Scenario]:
-    """Leaves out halves, then quarters, and so on down to single steps of the chaos."""
+    """Yield scenarios that skip all chaos steps, then halves, quarters and so on, down to single steps."""
     left = [number for number in range(run.world.chaos.steps) if number not in scenario.skip]
     size = len(left)
     while scenario.faults and size > 0:

@@ -1,4 +1,4 @@
-"""Scenarios with the faults that a planted bug needs to do harm, and little else."""
+"""Scenario presets. Each enables the faults that trigger a planted bug, and little else."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from tests.simulation.world import Adjust
 
 
 def equals(count: int) -> dict[str, int]:
-    """Returns that many members of the same weight."""
+    """Return ``count`` members of weight 1."""
     return {f"v{number}": 1 for number in range(count)}
 
 
 def five_with_a_twin(scenario: Scenario) -> Scenario:
-    """Five validators, one of them malicious, in a network that falls apart."""
+    """Use five validators, one of them Byzantine, with network partitions."""
     return scenario.with_(
         members=equals(5),
         fault_model=BYZANTINE,
@@ -27,7 +27,7 @@ def five_with_a_twin(scenario: Scenario) -> Scenario:
 
 
 def four_in_a_storm(scenario: Scenario) -> Scenario:
-    """Four honest validators that crash while much is lost, late and damaged."""
+    """Use four honest validators with crashes, partitions, lease faults and an unreliable network."""
     return scenario.with_(
         members=equals(4),
         fault_model=BYZANTINE,
@@ -42,19 +42,19 @@ def four_in_a_storm(scenario: Scenario) -> Scenario:
 
 
 def four_in_a_disaster(scenario: Scenario) -> Scenario:
-    """The same, and the power goes everywhere."""
+    """Add power failures of all nodes at once to ``four_in_a_storm``."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(leaseless=False, faults={**stormy.faults, "disaster": 1.0})
 
 
 def four_on_slow_disks(scenario: Scenario) -> Scenario:
-    """Four honest validators that crash all the time while their disks are slow."""
+    """Use four honest validators with slow disks and frequent crashes."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"crash": 3.0, "slow-disk": 3.0}, conditions=NetworkConditions(), every_ms=(20, 500))
 
 
 def losing_disks(count: int) -> Adjust:
-    """Return a scenario in which this many honest validators lose their disks while the network splits."""
+    """Return a preset in which ``count`` honest validators suffer disk losses and network partitions."""
 
     def adjust(scenario: Scenario) -> Scenario:
         faults = {"lost-disk": 2.0, "stale-disk": 2.0, "split": 1.0, "isolate": 1.0, "crash": 0.3, "lease-lost": 0.3}
@@ -65,13 +65,13 @@ def losing_disks(count: int) -> Adjust:
 
 
 def four_and_a_revoked_twin(scenario: Scenario) -> Scenario:
-    """Four validators in a storm, one of them malicious, whose key is revoked."""
+    """Add a Byzantine validator, and the revocation of its key, to ``four_in_a_storm``."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faulty=("v3",), faults={**stormy.faults, "revoke": 0.5})
 
 
 def four_and_a_liar(*lies: str) -> Adjust:
-    """Returns what gives four validators, one of which tells these lies, while others fall behind."""
+    """Return a preset of four validators: one tells these lies, while isolation and crashes make others lag."""
 
     def adjust(scenario: Scenario) -> Scenario:
         stormy = four_in_a_storm(scenario)
@@ -88,13 +88,13 @@ def four_and_a_liar(*lies: str) -> Adjust:
 
 
 def four_and_a_writer_that_is_silent(scenario: Scenario) -> Scenario:
-    """Four validators, one of which proposes nothing and keeps the lease once it has it."""
+    """Use four validators, one of which proposes nothing and never releases the lease."""
     lying = four_and_a_liar("keeps-the-lease")(scenario)
     return lying.with_(leaseless=False, faults={"lease-lost": 1.0, "crash": 1.0})
 
 
 def four_and_a_whisperer(scenario: Scenario) -> Scenario:
-    """Four validators, one of which votes for no block and leads another one astray while that one is cut off."""
+    """Use four validators, one of which votes for no block and lures an isolated one to a far higher term."""
     lying = four_and_a_liar("whispers", "withheld-votes")(scenario)
     return lying.with_(
         leaseless=False, faults={"isolate": 1.0}, conditions=CALM, every_ms=(2000, 6000), recovery_ms=AMONG_LIARS_MS
@@ -102,19 +102,19 @@ def four_and_a_whisperer(scenario: Scenario) -> Scenario:
 
 
 def four_and_a_lease_that_is_lost(scenario: Scenario) -> Scenario:
-    """Four validators, one of which votes for no block, while the lease is deleted and edits it by hand."""
+    """Use four validators, one of which votes for no block, while the lease is deleted and edited."""
     lying = four_and_a_liar("withheld-votes")(scenario)
     faults = {"lease-lost": 1.0, "lease-edit": 1.0, "isolate": 1.0, "crash": 1.0}
     return lying.with_(faults=faults, conditions=CALM, every_ms=(20, 500), leaseless=False)
 
 
 def taking_turns_with_a_liar(scenario: Scenario) -> Scenario:
-    """Four validators that propose in turn, one of them wrong blocks."""
+    """Use four validators that propose in rotation, one of which proposes invalid blocks."""
     return four_and_a_liar("invalid-blocks")(scenario).with_(leaseless=True)
 
 
 def four_that_change(scenario: Scenario) -> Scenario:
-    """Four honest validators on a calm network under a governance that is never content."""
+    """Use four honest validators on a reliable network, with constant membership changes."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(
         faults={"membership": 1.0}, conditions=NetworkConditions(), every_ms=(100, 600), leaseless=False
@@ -122,24 +122,24 @@ def four_that_change(scenario: Scenario) -> Scenario:
 
 
 def heavy_ones(scenario: Scenario) -> Scenario:
-    """Four validators, one of which weighs as much as all others, in a network that falls apart."""
+    """Use four validators, one of which has half of the total weight, with network partitions."""
     return four_in_a_storm(scenario).with_(members={"v0": 3, "v1": 1, "v2": 1, "v3": 1}, faults={"split": 1.0})
 
 
 def a_lease_that_comes_and_goes(scenario: Scenario) -> Scenario:
-    """Four honest validators and a lease service that does not answer every other second."""
+    """Use four honest validators and a lease service that is unavailable about every other second."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"lease-away": 1.0}, conditions=CALM, every_ms=(500, 1500), leaseless=False)
 
 
 def a_writer_that_changes(scenario: Scenario) -> Scenario:
-    """Four honest validators that lose the lease again and again, so that some lock on a block and others do not."""
+    """Use four honest validators that keep losing the lease, so that some lock on a block and others do not."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"lease-lost": 1.0}, every_ms=(50, 300), leaseless=False)
 
 
 def four_and_a_rare_twin(scenario: Scenario) -> Scenario:
-    """Four validators, one of which is malicious, in a world with little to do, where messages come late."""
+    """Use four validators, one of them Byzantine, with few actions and delayed messages."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(
         faulty=("v3",),
@@ -152,6 +152,6 @@ def four_and_a_rare_twin(scenario: Scenario) -> Scenario:
 
 
 def four_that_hand_over(scenario: Scenario) -> Scenario:
-    """Four honest validators that hand the writer's lease over all the time."""
+    """Use four honest validators that constantly hand the lease over."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"hand-over": 1.0}, conditions=CALM, every_ms=(300, 1500), leaseless=False)

@@ -1,4 +1,4 @@
-"""The commands behind `make simulate`: what they print last, and their exit status."""
+"""The output and exit status of `make simulate`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SUMMARY = re.compile(r"simulate: (ok|violations=\d+) seeds=\d+ events=\d+ second
 
 
 def last_line(capsys: pytest.CaptureFixture[str]) -> tuple[str, str]:
-    """Everything printed, and its last line."""
+    """Return the captured output and its last line."""
     printed = capsys.readouterr().out
     return printed, printed.rstrip().splitlines()[-1]
 

@@ -1,4 +1,4 @@
-"""The simulator must find every bug that was planted, within few seeds: the cheapest proof that it has teeth."""
+"""Mutation tests: the consensus simulator must detect every planted bug within its budget of seeds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A failing run is made small without becoming another failure, and what was made small can be read."""
+"""Shrinking shortens a failing run without changing the failure, and histories are readable."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_a_planted_bug_is_told_in_few_lines() -> None:
     bug = SIMULATOR.bug("votes-against-its-lock")
     assert bug is not None
     setup = dataclasses.replace(setup_of(bug), history=True)
-    # Where it shows at once there is nothing to make small.
+    # Pick a seed with a long history. If the bug shows immediately, there is nothing to shrink.
     seed = next(seed for seed in range(50) if is_long(run_with(bug, seed, setup)))
     smallest = shrink(functools.partial(run_with, bug, seed), setup_of(bug), most_tries=TRIES)
     assert smallest is not None

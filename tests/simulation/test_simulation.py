@@ -1,6 +1,6 @@
-"""Whole worlds under chaos: safe all the time, and making progress soon after it ends.
+"""Consensus under random faults: safety holds throughout, and progress resumes soon after the faults end.
 
-A failure names one number; `make simulate SEED=<number> TRACE=1` shows that world again.
+A failure prints its seed. `make simulate SEED=<seed> TRACE=1` reproduces the run.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_
 
 @pytest.mark.slow
 def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
-    """The order of sets and the ids of objects must not show, here or in another process."""
+    """Set order and object ids differ between processes, and must not affect a run."""
     code = (
         "from tests.simulation.shortcuts import install; install(setattr)\n"
         "from tests.simulation.world import World\n"
@@ -89,7 +89,7 @@ KINDS = (
 
 @pytest.mark.slow
 def test_the_chaos_reaches_the_states_that_matter() -> None:
-    """A simulator that never gets there proves nothing."""
+    """The oracles prove nothing about states that the simulator never reaches."""
     reached: dict[str, int] = {}
     for seed in range(150):
         for adjust in KINDS:

@@ -1,4 +1,4 @@
-"""A whole world under one seed: chaos for a while, and then whether it recovers."""
+"""One simulated world: a chaos phase, followed by healing and a liveness check."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ Adjust = Callable[[Scenario], Scenario]
 
 
 def as_drawn(scenario: Scenario) -> Scenario:
-    """Changes nothing."""
+    """Return the scenario unchanged."""
     return scenario
 
 
 @dataclass(frozen=True)
 class Setup:
-    """What a world is made with besides its seed: another kind of node, changes of the scenario, a full history."""
+    """The options of a run besides its seed: the node class, a scenario adjustment, and a full history."""
 
     node_class: type[SimNode] = SimNode
     adjust: Adjust = as_drawn
@@ -45,7 +45,7 @@ class Setup:
 
 @dataclass
 class Clients:
-    """The actions that were handed in, and those of them that are not committed yet."""
+    """The submitted actions: their count, all of them by id, and those not yet known to be committed."""
 
     made: int = 0
     by_id: dict[str, ActionEnvelope] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class Clients:
 
 
 class World:
-    """Nodes, network, lease service, clients and chaos of one seed."""
+    """The nodes, network, lease service, clients and fault injector of one seed."""
 
     def __init__(self, seed: int, setup: Setup | None = None):
         setup = setup or Setup()
@@ -81,7 +81,7 @@ class World:
         self.chaos = Chaos(self)
 
     def decode(self, cls: type[T], data: bytes) -> T:
-        """Decodes once what many receive."""
+        """Decode a message, caching the result because many nodes receive the same bytes."""
         key = (cls, data)
         decoded: T | None = self._decoded.get(key)
         if decoded is None:
@@ -89,7 +89,7 @@ class World:
         return decoded
 
     def run(self) -> None:
-        """Runs chaos, heals, and requires progress; raises Violation."""
+        """Run the chaos phase, heal all faults, and require progress. Raise Violation if an invariant breaks."""
         for line in self.scenario.describe():
             self.kernel.note("world", "scenario", line)
         for node in self.nodes:
@@ -105,7 +105,7 @@ class World:
         self.oracles.accusations.check(self.honest)
 
     def _client(self) -> None:
-        """Hands in an action now and then, and again what is not committed."""
+        """Submit a new action, resubmit a few uncommitted ones, and schedule the next call."""
         if not self.chaos.running:
             return
         clients = self.clients
@@ -125,13 +125,13 @@ class World:
         self._submit(made)
 
     def _submit(self, made: ActionEnvelope) -> None:
-        """Hands an action in to most nodes, so that some see work where others see none."""
+        """Submit an action to most nodes but not all, so that they may disagree on whether work is pending."""
         for node in self.nodes:
             if node.up and node.paused_until <= self.kernel.now and self.rng.random() < 0.8:
                 node.take_in(made)
 
     def _require_progress(self) -> None:
-        """After healing, an action must be committed by all honest nodes in time."""
+        """Require that all honest nodes commit a new action within the recovery time."""
         healed = self.kernel.now
         last = action(LAST_ACTION)
         self.clients.by_id[last.action_id] = last
@@ -152,7 +152,7 @@ class World:
             self._require_time()
 
     def _require_time(self) -> None:
-        """Also when nobody acts, a beat must come that is committed by all honest nodes."""
+        """Require that all honest nodes commit another beat, even though no agent acts."""
 
         def beats() -> list[int]:
             return [beat.beat for node in self.honest if (beat := last_beat(node.chain.state.tree))]
