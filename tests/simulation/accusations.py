@@ -22,14 +22,14 @@ from tests.simulation.kernel import Violation
 if TYPE_CHECKING:
     from tests.simulation.node import SimNode
 
-Place = tuple[str, int, Round, int]
+VoteSlot = tuple[str, int, Round, int]
 
 
 class Accusations:
     """Tracks the votes and proposals that each honest node has received since it booted, and the evidence it owes."""
 
     def __init__(self) -> None:
-        self._seen: dict[str, dict[Place, str | None]] = {}
+        self._seen: dict[str, dict[VoteSlot, str | None]] = {}
         self._rounds: dict[str, dict[int, Round]] = {}
         self._offered: dict[tuple[str, str], dict[tuple[int, Round], str]] = {}
         self._due: dict[str, dict[tuple[str, int], None]] = {}
@@ -42,11 +42,11 @@ class Accusations:
                 return
         elif self._rounds.get(end, {}).get(vote.height) != round_ or vote.height < node.chain.height + 1 - HEIGHTS_KEPT:
             return
-        place = (vote.validator_id, vote.height, round_, vote.phase)
+        slot = (vote.validator_id, vote.height, round_, vote.phase)
         seen = self._seen.setdefault(end, {})
-        known = seen.get(place, vote.block_hash)
+        known = seen.get(slot, vote.block_hash)
         late = vote.height != node.engine.height
-        if (late and known == vote.block_hash) or (place in seen and known == vote.block_hash):
+        if (late and known == vote.block_hash) or (slot in seen and known == vote.block_hash):
             return
         try:
             verify_vote(node.chain.directory_at(vote.height), vote)
@@ -54,7 +54,7 @@ class Accusations:
             return
         if known == vote.block_hash:
             if vote.term >= node.chain.state.term:  # a node may forget the votes of a fenced term
-                seen[place] = vote.block_hash
+                seen[slot] = vote.block_hash
             return
         self._due.setdefault(end, {})[vote.validator_id, vote.height] = None
         if late:
@@ -66,10 +66,10 @@ class Accusations:
         Two proposals in one round do not endanger agreement, but the node must still report them while both are recent.
         """
         end, name = node.end, proposal.proposer_id
-        kept = self._offered.setdefault((end, name), {})
-        first = kept.setdefault((proposal.height, Round(proposal.term, proposal.attempt)), proposal.block_hash)
-        if len(kept) > ROUNDS_PER_PROPOSER:
-            del kept[next(iter(kept))]
+        recent = self._offered.setdefault((end, name), {})
+        first = recent.setdefault((proposal.height, Round(proposal.term, proposal.attempt)), proposal.block_hash)
+        if len(recent) > ROUNDS_PER_PROPOSER:
+            del recent[next(iter(recent))]
         if first != proposal.block_hash and proposal.height == node.engine.height:
             node.kernel.reach("two proposals in a round")
             self._due.setdefault(end, {})[name, proposal.height] = None
@@ -81,8 +81,8 @@ class Accusations:
 
     def crashed(self, node: SimNode) -> None:
         """Forget the node's records, because it legitimately loses its evidence in a crash."""
-        for kept in (self._seen, self._rounds, self._due):
-            kept.pop(node.end, None)
+        for records in (self._seen, self._rounds, self._due):
+            records.pop(node.end, None)
         self._offered = {place: seen for place, seen in self._offered.items() if place[0] != node.end}
 
     def check(self, nodes: list[SimNode]) -> None:

@@ -135,12 +135,12 @@ class Liar:
         entry = find_member(directory, self.name)
         return key_of(self.name, entry.keys[-1].generation if entry is not None else 1)
 
-    def _some(self) -> list[str]:
+    def _random_ends(self) -> list[str]:
         share = self.rng.choice((0.5, 1.0))
         return [end for end in self.world.net.ends if end != self.end and self.rng.random() < share]
 
     def _send(self, frame: Frame) -> None:
-        for end in self._some():
+        for end in self._random_ends():
             self.world.net.send(self.end, end, frame)
 
     def _round(self) -> Round:
@@ -181,7 +181,7 @@ class Liar:
             return
         near, directory = self.heard[-1], self.world.oracles.directory_at(self.heard[-1].height)
         values = (near.block_hash, self.rng.choice(self.heard).block_hash, None)
-        for end in self._some():
+        for end in self._random_ends():
             vote = self._vote(directory, near.height, self._round(), self.rng.choice(values))
             self.world.net.send(self.end, end, ("vote", encode(vote)))
 
@@ -261,7 +261,7 @@ class Liar:
         if not changes:
             # Use a batch that repeats an applied action, and sometimes carries a directory with a forged signature.
             applied = [action for bundle in chain.bundles[-4:] for action in bundle.batch.actions]
-            directory = successor_by_nobody(chain.newest) if self.rng.random() < 0.5 else None
+            directory = forged_successor(chain.newest) if self.rng.random() < 0.5 else None
             block, batch = self._draft_of(chain, round_, tuple(applied[:1]), directory)
         block = sign(dataclasses.replace(block, **changes), self._key(chain.directory_at(chain.height + 1)))
         self._send_proposal((block, batch), round_)
@@ -269,13 +269,13 @@ class Liar:
     def _false_certificates(self) -> None:
         chain = self._chain()
         honest = self.world.oracles.bundles.get(chain.height + 1)
-        made = self._draft(chain, self._round())
+        candidate = self._draft(chain, self._round())
         votes = honest.certificate.votes if honest is not None else ()
         directory = chain.directory_at(chain.height + 1)
         own = sign(
             draft_vote(
                 directory, validator_id=self.name, height=chain.height + 1, round_=self._round(),
-                phase=PRECOMMIT, block_hash=content_id(encode(made[0])),
+                phase=PRECOMMIT, block_hash=content_id(encode(candidate[0])),
             ),
             self._key(directory),
         )  # fmt: skip
@@ -284,7 +284,7 @@ class Liar:
             height=chain.height + 1,
             term=own.term,
             attempt=own.attempt,
-            block_hash=content_id(encode(made[0])),
+            block_hash=content_id(encode(candidate[0])),
             directory_epoch=directory.epoch,
             votes=tuple(certificate_votes(own, self.rng.choice((1, 2, len(directory.members))))),
         )
@@ -292,8 +292,8 @@ class Liar:
             # Tamper with the real certificate: drop or duplicate a vote, and sometimes attach it to another block.
             fewer = votes[:-1] if self.rng.random() < 0.5 else (*votes[:-1], *votes[:1])
             certificate = dataclasses.replace(honest.certificate, votes=fewer)
-            made = (honest.block, honest.batch) if self.rng.random() < 0.7 else made
-        self._send(("blocks", encode(Blocks((BlockBundle(*made, certificate),)))))
+            candidate = (honest.block, honest.batch) if self.rng.random() < 0.7 else candidate
+        self._send(("blocks", encode(Blocks((BlockBundle(*candidate, certificate),)))))
 
     # Building blocks
 
@@ -312,12 +312,12 @@ class Liar:
         now = self.world.kernel.now
         return chain.build(key, round_, proposer=self.name, time_ms=now, actions=actions, directory=directory)
 
-    def _send_proposal(self, made: tuple[WorldBlock, ActionBatch], round_: Round) -> None:
+    def _send_proposal(self, candidate: tuple[WorldBlock, ActionBatch], round_: Round) -> None:
         chain = self._chain()
         directory = chain.directory_at(chain.height + 1)
         since = Round(round_.term, round_.attempt - 1) if round_.attempt and self.rng.random() < 0.2 else None
-        names = {"block_hash": content_id(encode(made[0])), "proposer_id": self.name}
-        body: ProposalBody = draft_proposal(directory, made, round_=round_, polka_round=since, **names)
+        names = {"block_hash": content_id(encode(candidate[0])), "proposer_id": self.name}
+        body: ProposalBody = draft_proposal(directory, candidate, round_=round_, polka_round=since, **names)
         signed = dataclasses.replace(body, proposal=sign(body.proposal, self._key(directory)))
         self._send(("proposal", encode(signed)))
 
@@ -327,7 +327,7 @@ def certificate_votes(vote: Vote, count: int) -> list[CertificateVote]:
     return [CertificateVote(vote.validator_id, vote.key_id, vote.signature)] * count
 
 
-def successor_by_nobody(directory: Directory) -> Directory:
+def forged_successor(directory: Directory) -> Directory:
     """Return a membership directory for the next epoch with a forged governance signature."""
     proposed = successor(directory, DirectoryChanges(members=with_member(directory, member("thief"))))
     return dataclasses.replace(proposed, signatures=(dataclasses.replace(proposed.signatures[0], signature=bytes(64)),))

@@ -41,23 +41,23 @@ from tests.simulation.command import PlantedBug
 from tests.simulation.node import SimNode
 from tests.simulation.oracles import Oracles
 from tests.simulation.storms import (
-    a_lease_that_comes_and_goes,
-    a_writer_that_changes,
+    changing_membership,
+    changing_sequencer,
     five_with_a_twin,
-    four_and_a_lease_that_is_lost,
+    flapping_lease_service,
     four_and_a_liar,
     four_and_a_rare_twin,
     four_and_a_revoked_twin,
     four_and_a_whisperer,
-    four_and_a_writer_that_is_silent,
     four_in_a_disaster,
     four_in_a_storm,
     four_on_slow_disks,
-    four_that_change,
-    four_that_hand_over,
-    heavy_ones,
+    frequent_handovers,
     losing_disks,
+    one_heavy_validator,
     taking_turns_with_a_liar,
+    unreliable_lease,
+    unresponsive_sequencer,
 )
 from tests.simulation.world import Adjust, as_drawn
 
@@ -132,18 +132,18 @@ def majority_quorum(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes, "quorum_weight", majority)
 
 
-def majority_without_a_witness(patch: pytest.MonkeyPatch) -> None:
+def majority_quorum_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Use a majority quorum and disable the certificate checks, so that the bug shows as an actual fork."""
     majority_quorum(patch)
     patch.setattr(certificates, "quorum_weight", majority)
     patch.setattr(Oracles, "_check_quorum", lambda *_, **__: None)
 
 
-def one_less(patch: pytest.MonkeyPatch) -> None:
+def quorum_minus_one(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes, "quorum_weight", lambda directory: quorum_weight(directory) - 1)
 
 
-def count_again(patch: pytest.MonkeyPatch) -> None:
+def count_duplicate_votes(patch: pytest.MonkeyPatch) -> None:
     add = votes.Tally.add
 
     def count(self: votes.Tally, vote: Vote, weight: int, *, revoked: bool = False) -> bool:
@@ -157,7 +157,7 @@ def count_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusEngine, "should_process_vote", lambda *_: True)
 
 
-def count_heads(patch: pytest.MonkeyPatch) -> None:
+def ignore_weights(patch: pytest.MonkeyPatch) -> None:
     begin = votes.VoteBook.__init__
 
     def equal(self: votes.VoteBook, directory: Directory, *, own_id: str | None) -> None:
@@ -181,14 +181,14 @@ def ignore_the_lock(patch: pytest.MonkeyPatch) -> None:
 def ignore_the_valid_block(patch: pytest.MonkeyPatch) -> None:
     propose = voting.HeightVoting._propose
 
-    def anew(self: voting.HeightVoting) -> None:
+    def propose_new_block(self: voting.HeightVoting) -> None:
         valid, self.valid = self.valid, None
         try:
             propose(self)
         finally:
             self.valid = valid
 
-    patch.setattr(voting.HeightVoting, "_propose", anew)
+    patch.setattr(voting.HeightVoting, "_propose", propose_new_block)
 
 
 def no_fencing(patch: pytest.MonkeyPatch) -> None:
@@ -215,11 +215,11 @@ def never_rotate(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ProposerSchedule, "rotates", lambda self, _: self.leaseless)
 
 
-def follow_nobody(patch: pytest.MonkeyPatch) -> None:
+def never_catch_up(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(TermCatchUp, "next_term", lambda *_: None)
 
 
-def follow_without_end(patch: pytest.MonkeyPatch) -> None:
+def catch_up_without_limit(patch: pytest.MonkeyPatch) -> None:
     """Catch up toward a liar's term in repeated jumps, without any overall limit."""
 
     def farther(self: TermCatchUp, term: int) -> int | None:
@@ -230,7 +230,7 @@ def follow_without_end(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(TermCatchUp, "next_term", farther)
 
 
-def never_repeat(patch: pytest.MonkeyPatch) -> None:
+def never_rebroadcast(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(voting, "rebroadcast_effects", lambda *_: [])
 
 
@@ -304,7 +304,7 @@ class RefusesProofsUnderRevokedKeys(SimNode):
         super().handle_vote(vote)
 
 
-class TakesDirectoriesAtOnce(SimNode):
+class ActivatesDirectoriesEarly(SimNode):
     def start_height(self, certificate: CommitCertificate | None = None) -> None:
         height = self.chain.height + 1
         self.update_work()
@@ -361,7 +361,7 @@ def forget_decided_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(equivocation.ProposalEquivocationDetector, "note", lambda *_: None)
 
 
-def accuse_nobody(patch: pytest.MonkeyPatch) -> None:
+def build_no_evidence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes, "build_evidence", lambda *_: None)
 
 
@@ -369,13 +369,13 @@ def compare_no_proposals(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(equivocation.ProposalEquivocationDetector, "note", lambda *_: None)
 
 
-def hold_what_was_given(patch: pytest.MonkeyPatch) -> None:
+def hold_after_handover(patch: pytest.MonkeyPatch) -> None:
     """Keep treating the lease as held after handing it over."""
     decide = LeaseKeeper.decide
 
-    def greedy(self: LeaseKeeper, now_ms: int, **given: Any) -> Any:
+    def greedy(self: LeaseKeeper, now_ms: int, **options: Any) -> Any:
         until = self._held_until_ms
-        decision = decide(self, now_ms, **given)
+        decision = decide(self, now_ms, **options)
         if _hands_over(self, decision):
             self._held_until_ms = until
         return decision
@@ -412,8 +412,8 @@ def _observe_nothing_new(observe: Callable[..., None]) -> Callable[..., None]:
 def hand_over_in_the_same_term(patch: pytest.MonkeyPatch) -> None:
     decide = LeaseKeeper.decide
 
-    def same(self: LeaseKeeper, now_ms: int, **given: Any) -> Any:
-        decision = decide(self, now_ms, **given)
+    def same(self: LeaseKeeper, now_ms: int, **options: Any) -> Any:
+        decision = decide(self, now_ms, **options)
         if _hands_over(self, decision) and self._record is not None:
             return dataclasses.replace(decision, term=self._record.term)
         return decision
@@ -429,18 +429,18 @@ BUGS = (
     Bug("forgets its lock in a crash", ("LOCK", "AGREEMENT"), patch=forget_the_lock, where=four_in_a_disaster),
     Bug("ignores the votes that its peers report", ("SIGN",), patch=ignore_reported_votes, where=losing_disks(3)),
     Bug("takes a majority for a quorum", ("CERTIFICATE",), patch=majority_quorum, where=five_with_a_twin),
-    Bug("forks by a majority", ("AGREEMENT", "SIGN"), patch=majority_without_a_witness, where=five_with_a_twin),
-    Bug("is content with one vote less", ("CERTIFICATE",), patch=one_less, where=four_in_a_storm),
-    Bug("counts a vote twice", ("CERTIFICATE",), patch=count_again, where=four_in_a_storm),
-    Bug("counts heads and not weights", ("CERTIFICATE", "LIVE"), patch=count_heads, where=heavy_ones),
+    Bug("forks by a majority", ("AGREEMENT", "SIGN"), patch=majority_quorum_unchecked, where=five_with_a_twin),
+    Bug("is content with one vote less", ("CERTIFICATE",), patch=quorum_minus_one, where=four_in_a_storm),
+    Bug("counts a vote twice", ("CERTIFICATE",), patch=count_duplicate_votes, where=four_in_a_storm),
+    Bug("counts heads and not weights", ("CERTIFICATE", "LIVE"), patch=ignore_weights, where=one_heavy_validator),
     Bug("keeps every round it hears of", ("BOUNDED",), patch=keep_every_round, where=four_and_a_liar("flood")),
-    Bug("votes against its lock", ("LOCK", "AGREEMENT"), patch=ignore_the_lock, where=a_writer_that_changes),
+    Bug("votes against its lock", ("LOCK", "AGREEMENT"), patch=ignore_the_lock, where=changing_sequencer),
     Bug("proposes anew instead of the valid block", ("LIVE",), patch=ignore_the_valid_block, where=four_in_a_disaster),
     Bug("lets lower terms pass", ("MONOTONIC",), patch=no_fencing, where=four_in_a_disaster),
-    Bug("leaves all attempts to the holder", ("LIVE",), patch=never_rotate, where=four_and_a_writer_that_is_silent),
-    Bug("follows nobody", ("LIVE",), patch=follow_nobody, where=four_and_a_lease_that_is_lost),
-    Bug("follows without end", ("LIVE",), patch=follow_without_end, where=four_and_a_whisperer),
-    Bug("never says anything again", ("LIVE",), patch=never_repeat, where=four_in_a_storm),
+    Bug("leaves all attempts to the holder", ("LIVE",), patch=never_rotate, where=unresponsive_sequencer),
+    Bug("follows nobody", ("LIVE",), patch=never_catch_up, where=unreliable_lease),
+    Bug("follows without end", ("LIVE",), patch=catch_up_without_limit, where=four_and_a_whisperer),
+    Bug("never says anything again", ("LIVE",), patch=never_rebroadcast, where=four_in_a_storm),
     Bug("takes votes of other heights", ("CERTIFICATE", "SIGN"), TakesVotesOfOtherHeights, where=four_in_a_storm),
     Bug("verifies no signatures", ("CERTIFICATE",), patch=verify_nothing, where=four_and_a_liar("forged-names")),
     Bug("votes without executing", ("VALID", "ERROR"), VotesWithoutExecuting, where=taking_turns_with_a_liar),
@@ -462,28 +462,28 @@ BUGS = (
     Bug(
         "applies a directory too early",
         ("CERTIFICATE", "VALID", "LIVE"),
-        TakesDirectoriesAtOnce,
-        where=four_that_change,
+        ActivatesDirectoriesEarly,
+        where=changing_membership,
     ),
-    Bug("weighs by the first directory", ("CERTIFICATE", "LIVE"), KeepsTheFirstDirectory, where=four_that_change),
-    Bug("holds the lease too long", ("LEASE",), patch=hold_too_long, where=a_lease_that_comes_and_goes),
-    Bug("takes the lease before it has expired", ("LEASE",), patch=take_too_early, where=a_lease_that_comes_and_goes),
+    Bug("weighs by the first directory", ("CERTIFICATE", "LIVE"), KeepsTheFirstDirectory, where=changing_membership),
+    Bug("holds the lease too long", ("LEASE",), patch=hold_too_long, where=flapping_lease_service),
+    Bug("takes the lease before it has expired", ("LEASE",), patch=take_too_early, where=flapping_lease_service),
     Bug(
         "forgets the votes of decided heights", ("ACCOUNTABLE",), patch=forget_decided_votes, where=four_and_a_rare_twin
     ),
-    Bug("accuses nobody", ("ACCOUNTABLE",), patch=accuse_nobody, where=five_with_a_twin),
+    Bug("accuses nobody", ("ACCOUNTABLE",), patch=build_no_evidence, where=five_with_a_twin),
     Bug(
         "compares no proposals",
         ("ACCOUNTABLE",),
         patch=compare_no_proposals,
         where=four_and_a_liar("conflicting-proposals"),
     ),
-    Bug("holds the lease that it has handed over", ("LEASE",), patch=hold_what_was_given, where=four_that_hand_over),
-    Bug("hands over in the same term", ("MONOTONIC",), patch=hand_over_in_the_same_term, where=four_that_hand_over),
+    Bug("holds the lease that it has handed over", ("LEASE",), patch=hold_after_handover, where=frequent_handovers),
+    Bug("hands over in the same term", ("MONOTONIC",), patch=hand_over_in_the_same_term, where=frequent_handovers),
     Bug(
         "takes the lease without raising the term",
         ("MONOTONIC",),
         patch=keep_the_term,
-        where=a_lease_that_comes_and_goes,
+        where=flapping_lease_service,
     ),
 )

@@ -29,15 +29,15 @@ from tests.clock import CODE, clock
 from tests.unit.core.membership.worlds import WORLD, signer
 from tests.unit.core.world.modules.governed import FakeSandbox
 
-ACTIONS_IN_A_BLOCK = 8
+MAX_BLOCK_ACTIONS = 8
 Verdict = Execution | str
 
 
-def beginning(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainState:
+def genesis_state(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainState:
     """Return the chain state at height 0. If ``beat_ms`` is set, it has a module that subscribes to beats."""
     parameters = Parameters(
         block_interval_ms=0,
-        max_batch_actions=ACTIONS_IN_A_BLOCK,
+        max_batch_actions=MAX_BLOCK_ACTIONS,
         max_batch_bytes=64 * 1024,
         journal_events_per_segment=8,
         snapshot_interval=1000,
@@ -55,8 +55,10 @@ def beginning(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainSt
 @functools.lru_cache(20_000)
 def action(number: int) -> ActionEnvelope:
     """Return the signed action with this number. It registers a new agent, so it is valid in any order."""
-    made = make_action(world_id=WORLD, actor_id=f"a{number}", kind=AGENT_REGISTER, payload={}, nonce=0, timestamp_ms=0)
-    return sign_action(made, signer("client"))
+    unsigned = make_action(
+        world_id=WORLD, actor_id=f"a{number}", kind=AGENT_REGISTER, payload={}, nonce=0, timestamp_ms=0
+    )
+    return sign_action(unsigned, signer("client"))
 
 
 class Executions:

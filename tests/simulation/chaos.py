@@ -100,7 +100,7 @@ class Chaos:
         ends = self.world.net.ends
         links = [(a, b) for a in ends for b in ends if a != b and self.rng.random() < 0.3]
         if not self._maybe_join():
-            self.world.net.cut(links, says=" ".join(f"{a}>{b}" for a, b in links))
+            self.world.net.cut(links, description=" ".join(f"{a}>{b}" for a, b in links))
 
     def _bridge(self) -> None:
         ends = self._ends()
@@ -232,9 +232,9 @@ class Chaos:
         """Revoke a Byzantine validator's key, and send the revocation to one honest node."""
         directory = self._newest()
         keys = [key.key_id for item in directory.members if item.member_id in self.world.faulty for key in item.keys]
-        told = [node for node in self.world.honest if node.up and node.chain.newest == directory]
-        if keys and told:
-            node = self.rng.choice(told)
+        recipients = [node for node in self.world.honest if node.up and node.chain.newest == directory]
+        if keys and recipients:
+            node = self.rng.choice(recipients)
             self.kernel.note(node.end, "told", f"of the revocation of {keys[0][:8]}")
             node.handle_revocation(statement(keys[0], "gov"))
 
@@ -246,8 +246,8 @@ class Chaos:
             return
         proposed = successor(directory, changes)
         self.governed.append(proposed)
-        says = " ".join(f"{item.member_id}x{item.weight}" for item in proposed.members)
-        self.kernel.note("world", "governs", f"epoch {proposed.epoch}: {says}")
+        weights = " ".join(f"{item.member_id}x{item.weight}" for item in proposed.members)
+        self.kernel.note("world", "governs", f"epoch {proposed.epoch}: {weights}")
         for node in self.world.honest:
             if node.up and node.chain.newest == directory and self.rng.random() < 0.7:
                 node.handle_directory(proposed)

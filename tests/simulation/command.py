@@ -60,7 +60,7 @@ class Simulator:
     about: Mapping[str, Mapping[str, str]]
     """The tables that ``--help`` prints, by heading. Each maps a name to its description."""
 
-    def again(self, seed: int, bug: PlantedBug | None = None) -> str:
+    def repeat_command(self, seed: int, bug: PlantedBug | None = None) -> str:
         """Return the command that reproduces a seed's run."""
         return f"make {self.target} SEED={seed}" + (f" BUG={bug.slug}" if bug is not None else "")
 
@@ -111,23 +111,25 @@ def main(simulator: Simulator, arguments: list[str], *, shrink: Callable[..., in
     outcome = simulator.run(options.seed, bug, trace=options.trace)
     print("\n".join([*outcome.lines, f"fingerprint {outcome.digest}"]))
     if outcome.violation:
-        print(f"VIOLATION seed {outcome.seed}: {outcome.violation}\n  again: {simulator.again(outcome.seed, bug)}")
+        print(
+            f"VIOLATION seed {outcome.seed}: {outcome.violation}\n  again: {simulator.repeat_command(outcome.seed, bug)}"
+        )
     return report(simulator, [outcome], began)
 
 
 def simulate_many(simulator: Simulator, seeds: Sequence[int]) -> int:
     """Run seeds on all cores, print progress, violations and a summary, and return the exit status."""
-    began = told = time.monotonic()
+    began = last_progress = time.monotonic()
     outcomes: list[Outcome] = []
     with _pool(simulator) as pool:
         for outcome in pool.map(_run, seeds, chunksize=max(1, min(20, len(seeds) // 20))):
             outcomes.append(outcome)
             if outcome.violation:
-                says = f"VIOLATION seed {outcome.seed}: {outcome.violation}"
-                print(f"{says}\n  again: {simulator.again(outcome.seed)}", flush=True)
-            if time.monotonic() - told > PROGRESS_SECONDS:
-                told = time.monotonic()
-                print(f"  {len(outcomes)} of {len(seeds)} seeds, {told - began:.0f} s", flush=True)
+                message = f"VIOLATION seed {outcome.seed}: {outcome.violation}"
+                print(f"{message}\n  again: {simulator.repeat_command(outcome.seed)}", flush=True)
+            if time.monotonic() - last_progress > PROGRESS_SECONDS:
+                last_progress = time.monotonic()
+                print(f"  {len(outcomes)} of {len(seeds)} seeds, {last_progress - began:.0f} s", flush=True)
     return report(simulator, outcomes, began)
 
 
@@ -158,27 +160,27 @@ def print_table(simulator: Simulator) -> int:
     return 1 if missed else 0
 
 
-_own: list[Simulator] = []
+_worker_simulator: list[Simulator] = []
 """Holds the simulator in a worker process of the pool."""
 
 
 def _pool(simulator: Simulator) -> ProcessPoolExecutor:
     # Workers must be forked: bugs contain lambdas, which cannot be pickled, and the monkeypatches must be inherited.
     context = multiprocessing.get_context("fork")
-    return ProcessPoolExecutor(os.cpu_count(), context, initializer=_begin, initargs=(simulator,))
+    return ProcessPoolExecutor(os.cpu_count(), context, initializer=_init_worker, initargs=(simulator,))
 
 
-def _begin(simulator: Simulator) -> None:
+def _init_worker(simulator: Simulator) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent shuts the pool down
     # A world is freed as a whole. Frequent garbage collection during a run would cost a tenth of the time.
     gc.set_threshold(100_000, 50, 100)
-    _own[:] = [simulator]
+    _worker_simulator[:] = [simulator]
 
 
 def _run(seed: int) -> Outcome:
-    return dataclasses.replace(_own[0].run(seed), lines=())
+    return dataclasses.replace(_worker_simulator[0].run(seed), lines=())
 
 
 def _search(number: int) -> tuple[int | None, Outcome]:
-    seeds, outcome = _own[0].search(_own[0].bugs[number])
+    seeds, outcome = _worker_simulator[0].search(_worker_simulator[0].bugs[number])
     return seeds, dataclasses.replace(outcome, lines=())

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def outputs(code: str) -> set[str]:
+def outputs_by_hash_seed(code: str) -> set[str]:
     """Run Python code in two subprocesses with different PYTHONHASHSEED values, and return the distinct outputs."""
     path = os.pathsep.join([str(ROOT), str(ROOT / "node")])
     return {

@@ -9,16 +9,16 @@ from collections.abc import Callable
 
 from tests.simulation.history import History, Mark
 
-MOST_EVENTS = 1_000_000
+MAX_EVENTS = 1_000_000
 
 
 class Violation(AssertionError):
     """An invariant was violated."""
 
-    def __init__(self, invariant: str, says: str):
-        super().__init__(f"{invariant}: {says}")
+    def __init__(self, invariant: str, message: str):
+        super().__init__(f"{invariant}: {message}")
         self.invariant = invariant
-        self.says = says
+        self.message = message
 
 
 class Kernel:
@@ -65,8 +65,8 @@ class Kernel:
         while heap and heap[0][0] <= until:
             self.now, _, _, action = pop(heap)
             self.events += 1
-            if self.events > MOST_EVENTS:
-                raise Violation("BUSY", f"{MOST_EVENTS} events and still at {self.now} ms")
+            if self.events > MAX_EVENTS:
+                raise Violation("BUSY", f"{MAX_EVENTS} events and still at {self.now} ms")
             action()
             if seen != self.progress:
                 seen = self.progress

@@ -23,19 +23,19 @@ class LeaseStore:
         """Return the record that this node sees, or None if there is none."""
         return self._records[self._halves.get(node, 0)]
 
-    def write(self, node: str, wish: LeaseWrite) -> LeaseRecord | None:
+    def write(self, node: str, request: LeaseWrite) -> LeaseRecord | None:
         """Write the record and return it, or return None if its version is not the expected one."""
         half = self._halves.get(node, 0)
         record = self._records[half]
-        if wish.expected_version != (record.version if record is not None else None):
+        if request.expected_version != (record.version if record is not None else None):
             return None
         self._versions += 1
         stored = LeaseRecord(
-            holder=wish.holder, term=wish.term, duration_ms=wish.duration_ms, version=str(self._versions)
+            holder=request.holder, term=request.term, duration_ms=request.duration_ms, version=str(self._versions)
         )
         self._records[half] = stored
         where = f" (half {half})" if half else ""
-        self._kernel.note("lease", "written", f"{wish.holder or 'nobody'} has term {wish.term}{where}")
+        self._kernel.note("lease", "written", f"{request.holder or 'nobody'} has term {request.term}{where}")
         return stored
 
     def lose(self) -> None:

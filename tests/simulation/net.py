@@ -64,13 +64,13 @@ class Net:
         together = {(one, other) for group in groups for one in group for other in group}
         self.cut(
             ((one, other) for one in self._ends for other in self._others[one] if (one, other) not in together),
-            says=" | ".join(" ".join(sorted(group)) for group in groups),
+            description=" | ".join(" ".join(sorted(group)) for group in groups),
         )
 
-    def cut(self, links: Iterable[tuple[str, str]], *, says: str) -> None:
+    def cut(self, links: Iterable[tuple[str, str]], *, description: str) -> None:
         """Block exactly these directed links, and open all others."""
         self._cut = set(links)
-        self._kernel.note("net", "cut", says)
+        self._kernel.note("net", "cut", description)
 
     def clog(self, end: str, until: int) -> None:
         """Delay all frames to an endpoint until the virtual time ``until``."""

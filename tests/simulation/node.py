@@ -62,7 +62,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite
 from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_core.world.modules.module_table import last_beat
-from tests.simulation.chain import ACTIONS_IN_A_BLOCK, Chain
+from tests.simulation.chain import MAX_BLOCK_ACTIONS, Chain
 from tests.simulation.disk import Disk
 from tests.simulation.history import Frame
 from tests.unit.core.membership.worlds import WORLD, signer
@@ -81,9 +81,9 @@ TIMEOUTS = Timeouts(
 )
 LEASE = LeaseTimings(duration_ms=3000, renew_deadline_ms=2000, retry_period_ms=400)
 TRANSFER_MS = 2000
-MOST_WAITING = 64
+MAX_POOL_SIZE = 64
 REPORT_GRACE_MS = 500
-BUNDLES_AT_ONCE = 4
+BUNDLES_PER_RESPONSE = 4
 GENERATIONS = 4
 
 
@@ -139,7 +139,7 @@ class SimNode:
         self.view: tuple[int, str | None] = (0, None)
         self.pool: dict[str, ActionEnvelope] = {}
         self.evidence = EvidenceSet()
-        self.chain = Chain(self.world.beginning, self.world.executions)
+        self.chain = Chain(self.world.genesis_state, self.world.executions)
         self.stored = self.read_disk()
         self.keeper = LeaseKeeper(self.name, LEASE)
         settings = ConsensusSettings(
@@ -287,8 +287,8 @@ class SimNode:
         if self.engine.recovery is not None:
             self.kernel.reach(f"vote recovery {self.engine.recovery.state.value}")
         if self.kernel.history.full and self.engine.round != before and (round_ := self.engine.round) is not None:
-            says = f"({round_.term}.{round_.attempt}) of {self.engine.height}"
-            self.kernel.note(self.end, "enters", says, height=self.engine.height or 0)
+            text = f"({round_.term}.{round_.attempt}) of {self.engine.height}"
+            self.kernel.note(self.end, "enters", text, height=self.engine.height or 0)
 
     def perform(self, effects: list[Effect]) -> None:
         for effect in effects:
@@ -353,9 +353,9 @@ class SimNode:
             return
         if effect.round.attempt < SEQUENCER_ATTEMPTS and self.successor is not None:
             return  # it is about to hand the lease over
-        actions = tuple(self.pool.values())[:ACTIONS_IN_A_BLOCK]
+        actions = tuple(self.pool.values())[:MAX_BLOCK_ACTIONS]
         directory = self.wanted_directory if self.may_change_directory() else None
-        made = self.chain.build(
+        built = self.chain.build(
             key,
             effect.round,
             proposer=self.name,
@@ -363,7 +363,7 @@ class SimNode:
             actions=actions,
             directory=directory,
         )
-        self.step(BlockBuilt(effect.height, effect.round, made))
+        self.step(BlockBuilt(effect.height, effect.round, built))
 
     def may_change_directory(self) -> bool:
         if self.wanted_directory is None or self.chain.state.pending is not None:
@@ -380,9 +380,9 @@ class SimNode:
             self.kernel.note(self.end, "rejects", f"{body.proposal.block_hash[:8]}: {wrong}")
         self.step(ProposalValidated(body.proposal.height, body.proposal.block_hash, not wrong))
 
-    def take_in(self, action: ActionEnvelope) -> None:
+    def add_to_pool(self, action: ActionEnvelope) -> None:
         """Add a client's action to the mempool, unless it is already applied or the mempool is full."""
-        if action.action_id not in self.chain.applied and len(self.pool) < MOST_WAITING:
+        if action.action_id not in self.chain.applied and len(self.pool) < MAX_POOL_SIZE:
             self.pool[action.action_id] = action
             self.update_work()
 
@@ -401,9 +401,9 @@ class SimNode:
         """Write a decided block to disk, and apply it once it is durable."""
         if not self.committing and bundle.block.height == self.chain.height + 1:
             self.committing = True
-            self.disk.append(bundle, lambda: self.take_up(bundle))
+            self.disk.append(bundle, lambda: self.apply_block(bundle))
 
-    def take_up(self, bundle: BlockBundle) -> None:
+    def apply_block(self, bundle: BlockBundle) -> None:
         self.committing = False
         self.world.oracles.committing(self, bundle)
         self.chain.append(bundle)
@@ -411,15 +411,15 @@ class SimNode:
         for action in bundle.batch.actions:
             self.pool.pop(action.action_id, None)
         block, certificate = bundle.block, bundle.certificate
-        says = f"{block.height} {self.chain.state.block_hash[:8]} decided in ({certificate.term}.{certificate.attempt})"
-        self.kernel.note(self.end, "commits", says, height=block.height)
+        text = f"{block.height} {self.chain.state.block_hash[:8]} decided in ({certificate.term}.{certificate.attempt})"
+        self.kernel.note(self.end, "commits", text, height=block.height)
         self.start_height(certificate)
 
     # Periodic tasks
 
     def announce(self) -> None:
         """Broadcast the node's height, its revocations and its pending directory, and check its memory use."""
-        self.world.oracles.remembered(self)
+        self.world.oracles.check_memory(self)
         self.send(("head", encode_value(self.chain.height)))
         for statement in self.chain.revocations.statements:
             self.send(("revocation", encode(statement)))
@@ -445,11 +445,11 @@ class SimNode:
             return False
         return self.engine.is_validator and not self.engine.should_yield and self.rng.random() < 0.98
 
-    def write_lease(self, wish: LeaseWrite) -> None:
+    def write_lease(self, request: LeaseWrite) -> None:
         started, fate = self.now, self.rng.random()
 
         def arrive() -> None:
-            stored = self.world.lease_store.write(self.name, wish) if not self.world.lease_store.away else None
+            stored = self.world.lease_store.write(self.name, request) if not self.world.lease_store.away else None
             if stored is not None and fate > 0.05:
                 self.keeper.note_written(started, stored)
                 self.world.oracles.lease_checked()
@@ -502,7 +502,7 @@ class SimNode:
             case "head" if (height := decode_value(data)) and isinstance(height, int) and height > self.chain.height:
                 self.world.net.send(self.end, source, ("want", encode_value(self.chain.height + 1)))
             case "want" if isinstance(first := decode_value(data), int) and 0 < first <= self.chain.height:
-                bundles = tuple(self.chain.bundles[first - 1 : first - 1 + BUNDLES_AT_ONCE])
+                bundles = tuple(self.chain.bundles[first - 1 : first - 1 + BUNDLES_PER_RESPONSE])
                 self.world.net.send(self.end, source, ("blocks", encode(Blocks(bundles))))
             case "blocks":
                 for bundle in self.world.decode(Blocks, data).bundles:

@@ -222,7 +222,7 @@ class Oracles:
         """Check a block's validity when the first node commits it."""
         block, batch, height = bundle.block, bundle.batch, bundle.block.height
         directory = self.directory_at(height)
-        parent = self.blocks.get(height - 1, self.world.beginning.block_hash)
+        parent = self.blocks.get(height - 1, self.world.genesis_state.block_hash)
         stated = (block.prev_block_hash, bundle.certificate.block_hash, block.action_root, block.directory_epoch)
         expected = (parent, block_hash, content_id(encode(batch)), directory.epoch)
         if stated != expected:
@@ -289,24 +289,30 @@ class Oracles:
 
     # Memory
 
-    def remembered(self, node: SimNode) -> None:
+    def check_memory(self, node: SimNode) -> None:
         """Check that the node's memory use is bounded by the number of members."""
         if not node.honest:
             return
         members = len(self.world.honest) + len(self.world.faulty) + MEMBERS_LEFT
         for name, count in count_memory(node).items():
-            most = MOST_OF_ONE.get(name, 0) or MOST_PER_MEMBER[name] * members
-            if count > most:
-                raise Violation("BOUNDED", f"{node.name} remembers {count} {name}, at most {most} are due to {members}")
+            limit = MAX_FROM_ONE_VALIDATOR.get(name, 0) or MAX_PER_MEMBER[name] * members
+            if count > limit:
+                raise Violation(
+                    "BOUNDED", f"{node.name} remembers {count} {name}, at most {limit} are due to {members}"
+                )
 
 
 MEMBERS_LEFT = 3
 """An allowance for removed members, for which a node may still hold state."""
 
-MOST_OF_ONE = {"votes of one": 2 * 2 * (2 * 8 + 4 + 2), "rounds of one": 64 + 4 + 16 + 2, "own votes": 64 + 2 * 16}
+MAX_FROM_ONE_VALIDATOR = {
+    "votes of one": 2 * 2 * (2 * 8 + 4 + 2),
+    "rounds of one": 64 + 4 + 16 + 2,
+    "own votes": 64 + 2 * 16,
+}
 """The most state that a single validator can make a node hold, according to the limits in ``consensus.votes``."""
 
-MOST_PER_MEMBER = {
+MAX_PER_MEMBER = {
     "reported offences": 1,
     "proposals": 3 * 4,
     "verdicts": 3 * 4,

@@ -32,12 +32,12 @@ def run_seed(seed: int, setup: Setup | None = None) -> Run:
     world = World(seed, setup)
     try:
         world.run()
-    except Violation as found:
-        violation = found
+    except Violation as raised:
+        violation = raised
     except Exception as error:  # noqa: BLE001 - any exception from production code would have crashed a node
         place = traceback.extract_tb(error.__traceback__)[-1]
-        says = f"{type(error).__name__} at {os.path.basename(place.filename)}:{place.lineno}: {error}"
-        violation = Violation("ERROR", says)
+        message = f"{type(error).__name__} at {os.path.basename(place.filename)}:{place.lineno}: {error}"
+        violation = Violation("ERROR", message)
         violation.__cause__ = error
     else:
         return Run(world, None)

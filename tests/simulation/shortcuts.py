@@ -19,7 +19,7 @@ from agentworld_core.ordering import mempool
 from agentworld_core.world import actions
 from tests.simulation import adversary, chain, node, oracles
 
-REMEMBERED = 20_000
+CACHE_SIZE = 20_000
 
 
 def keyed_hash(public_key: bytes, data: bytes) -> bytes:
@@ -45,12 +45,12 @@ def install(replace: Callable[[Any, str, Any], None]) -> None:
         replace(module, "verify_bytes", verify_quickly)
     # The Rust extension accepts only real signatures.
     replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))
-    replace(certificates, "verify", functools.lru_cache(REMEMBERED)(signing.verify))
-    encode = functools.lru_cache(REMEMBERED)(codec.encode)
+    replace(certificates, "verify", functools.lru_cache(CACHE_SIZE)(signing.verify))
+    encode = functools.lru_cache(CACHE_SIZE)(codec.encode)
     for module in (certificates, mempool, node, chain, oracles, adversary):
         replace(module, "encode", encode)
-    check_envelope = functools.lru_cache(REMEMBERED)(actions.check_envelope)
+    check_envelope = functools.lru_cache(CACHE_SIZE)(actions.check_envelope)
     for module in (actions, validate):
         replace(module, "check_envelope", check_envelope)
-    replace(node, "decode_value", functools.lru_cache(REMEMBERED)(codec.decode_value))
-    replace(directory, "directory_hash", functools.lru_cache(REMEMBERED)(directory.directory_hash))
+    replace(node, "decode_value", functools.lru_cache(CACHE_SIZE)(codec.decode_value))
+    replace(directory, "directory_hash", functools.lru_cache(CACHE_SIZE)(directory.directory_hash))

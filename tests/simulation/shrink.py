@@ -10,7 +10,7 @@ from tests.simulation.runner import Run
 from tests.simulation.scenario import CALM, Scenario
 from tests.simulation.world import Setup
 
-MOST_TRIES = 200
+MAX_TRIES = 200
 Attempt = Callable[[Setup], Run]
 
 
@@ -24,7 +24,7 @@ class Smallest:
     lines_after: int
 
 
-def shrink(attempt: Attempt, setup: Setup, *, most_tries: int = MOST_TRIES) -> Smallest | None:
+def shrink(attempt: Attempt, setup: Setup, *, max_tries: int = MAX_TRIES) -> Smallest | None:
     """Return the smallest run found that violates the same invariant, or None if ``setup`` violates none.
 
     ``attempt`` runs the seed with a setup. Every candidate is the same seed with a simpler scenario.
@@ -34,10 +34,10 @@ def shrink(attempt: Attempt, setup: Setup, *, most_tries: int = MOST_TRIES) -> S
     if first.violation is None:
         return None
     tries, improved = 1, True
-    while improved and tries < most_tries:
+    while improved and tries < max_tries:
         improved = False
         for candidate in _simpler(best):
-            if tries >= most_tries:
+            if tries >= max_tries:
                 break
             run = attempt(dataclasses.replace(full, adjust=_always(candidate)))
             tries += 1
@@ -103,10 +103,10 @@ def _fewer_members(scenario: Scenario) -> Iterator[Scenario]:
 
 
 def _fewer_actions(run: Run, scenario: Scenario) -> Iterator[Scenario]:
-    made = run.world.clients.made
-    for most in (1, 2, made // 2, made - 1):
-        if 0 < most < made:
-            yield scenario.with_(most_actions=most)
+    submitted = run.world.clients.submitted
+    for limit in (1, 2, submitted // 2, submitted - 1):
+        if 0 < limit < submitted:
+            yield scenario.with_(most_actions=limit)
 
 
 def _fewer_steps(run: Run, scenario: Scenario) -> Iterator[Scenario]:

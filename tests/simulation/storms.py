@@ -7,7 +7,7 @@ from tests.simulation.scenario import AMONG_LIARS_MS, CALM, RECOVERY_MS, Network
 from tests.simulation.world import Adjust
 
 
-def equals(count: int) -> dict[str, int]:
+def equal_weights(count: int) -> dict[str, int]:
     """Return ``count`` members of weight 1."""
     return {f"v{number}": 1 for number in range(count)}
 
@@ -15,7 +15,7 @@ def equals(count: int) -> dict[str, int]:
 def five_with_a_twin(scenario: Scenario) -> Scenario:
     """Use five validators, one of them Byzantine, with network partitions."""
     return scenario.with_(
-        members=equals(5),
+        members=equal_weights(5),
         fault_model=BYZANTINE,
         faulty=("v4",),
         lies={},
@@ -29,7 +29,7 @@ def five_with_a_twin(scenario: Scenario) -> Scenario:
 def four_in_a_storm(scenario: Scenario) -> Scenario:
     """Use four honest validators with crashes, partitions, lease faults and an unreliable network."""
     return scenario.with_(
-        members=equals(4),
+        members=equal_weights(4),
         fault_model=BYZANTINE,
         faulty=(),
         lies={},
@@ -58,7 +58,7 @@ def losing_disks(count: int) -> Adjust:
 
     def adjust(scenario: Scenario) -> Scenario:
         faults = {"lost-disk": 2.0, "stale-disk": 2.0, "split": 1.0, "isolate": 1.0, "crash": 0.3, "lease-lost": 0.3}
-        stormy = four_in_a_storm(scenario).with_(members=equals(count), faults=faults, every_ms=(100, 1000))
+        stormy = four_in_a_storm(scenario).with_(members=equal_weights(count), faults=faults, every_ms=(100, 1000))
         return stormy.with_(conditions=NetworkConditions(loss=0.1), pauses_between_actions=(50, 400))
 
     return adjust
@@ -75,10 +75,10 @@ def four_and_a_liar(*lies: str) -> Adjust:
 
     def adjust(scenario: Scenario) -> Scenario:
         stormy = four_in_a_storm(scenario)
-        told = dict.fromkeys(lies, 1.0)
+        lie_weights = dict.fromkeys(lies, 1.0)
         return stormy.with_(
             faulty=("v3",),
-            lies=told,
+            lies=lie_weights,
             lies_every_ms=(20, 200),
             faults={"isolate": 1.0, "crash": 0.5},
             conditions=NetworkConditions(loss=0.1),
@@ -87,7 +87,7 @@ def four_and_a_liar(*lies: str) -> Adjust:
     return adjust
 
 
-def four_and_a_writer_that_is_silent(scenario: Scenario) -> Scenario:
+def unresponsive_sequencer(scenario: Scenario) -> Scenario:
     """Use four validators, one of which proposes nothing and never releases the lease."""
     lying = four_and_a_liar("keeps-the-lease")(scenario)
     return lying.with_(leaseless=False, faults={"lease-lost": 1.0, "crash": 1.0})
@@ -101,7 +101,7 @@ def four_and_a_whisperer(scenario: Scenario) -> Scenario:
     )
 
 
-def four_and_a_lease_that_is_lost(scenario: Scenario) -> Scenario:
+def unreliable_lease(scenario: Scenario) -> Scenario:
     """Use four validators, one of which votes for no block, while the lease is deleted and edited."""
     lying = four_and_a_liar("withheld-votes")(scenario)
     faults = {"lease-lost": 1.0, "lease-edit": 1.0, "isolate": 1.0, "crash": 1.0}
@@ -113,7 +113,7 @@ def taking_turns_with_a_liar(scenario: Scenario) -> Scenario:
     return four_and_a_liar("invalid-blocks")(scenario).with_(leaseless=True)
 
 
-def four_that_change(scenario: Scenario) -> Scenario:
+def changing_membership(scenario: Scenario) -> Scenario:
     """Use four honest validators on a reliable network, with constant membership changes."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(
@@ -121,18 +121,18 @@ def four_that_change(scenario: Scenario) -> Scenario:
     )
 
 
-def heavy_ones(scenario: Scenario) -> Scenario:
+def one_heavy_validator(scenario: Scenario) -> Scenario:
     """Use four validators, one of which has half of the total weight, with network partitions."""
     return four_in_a_storm(scenario).with_(members={"v0": 3, "v1": 1, "v2": 1, "v3": 1}, faults={"split": 1.0})
 
 
-def a_lease_that_comes_and_goes(scenario: Scenario) -> Scenario:
+def flapping_lease_service(scenario: Scenario) -> Scenario:
     """Use four honest validators and a lease service that is unavailable about every other second."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"lease-away": 1.0}, conditions=CALM, every_ms=(500, 1500), leaseless=False)
 
 
-def a_writer_that_changes(scenario: Scenario) -> Scenario:
+def changing_sequencer(scenario: Scenario) -> Scenario:
     """Use four honest validators that keep losing the lease, so that some lock on a block and others do not."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"lease-lost": 1.0}, every_ms=(50, 300), leaseless=False)
@@ -151,7 +151,7 @@ def four_and_a_rare_twin(scenario: Scenario) -> Scenario:
     )
 
 
-def four_that_hand_over(scenario: Scenario) -> Scenario:
+def frequent_handovers(scenario: Scenario) -> Scenario:
     """Use four honest validators that constantly hand the lease over."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"hand-over": 1.0}, conditions=CALM, every_ms=(300, 1500), leaseless=False)

@@ -17,7 +17,7 @@ def last_line(capsys: pytest.CaptureFixture[str]) -> tuple[str, str]:
     return printed, printed.rstrip().splitlines()[-1]
 
 
-def test_many_seeds_end_with_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
+def test_run_of_several_seeds_ends_with_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "2", "--from", "40"]) == 0
     printed, summary = last_line(capsys)
     assert SUMMARY.fullmatch(summary)
@@ -25,7 +25,7 @@ def test_many_seeds_end_with_a_summary(capsys: pytest.CaptureFixture[str]) -> No
     assert "reached: " in printed
 
 
-def test_the_help_says_what_is_done_and_watched(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_faults_and_oracles(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exited:
         main(["--help"])
     assert exited.value.code == 0
@@ -34,7 +34,7 @@ def test_the_help_says_what_is_done_and_watched(capsys: pytest.CaptureFixture[st
     assert "  AGREEMENT             one committed block for a height, for ever\n" in printed
 
 
-def test_a_violation_names_its_seed_and_how_to_see_it_again(capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_prints_its_seed_and_the_command_to_reproduce_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "0", "--bug", "counts-a-vote-twice"]) == 1
     printed, summary = last_line(capsys)
     assert "VIOLATION seed 0: CERTIFICATE: " in printed
@@ -42,17 +42,19 @@ def test_a_violation_names_its_seed_and_how_to_see_it_again(capsys: pytest.Captu
     assert " violations=1 seeds=1 " in summary
 
 
-def test_a_bug_that_nobody_planted_is_refused_by_name(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_bug_name_is_rejected_with_the_valid_names(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exited:
         main(["--seed", "0", "--bug", "is-late"])
     assert exited.value.code == 2
-    says = capsys.readouterr().err
-    assert "no bug is called is-late" in says
-    assert "counts-a-vote-twice" in says
+    stderr = capsys.readouterr().err
+    assert "no bug is called is-late" in stderr
+    assert "counts-a-vote-twice" in stderr
 
 
 @pytest.mark.parametrize("words", [("--bug", "counts-a-vote-twice"), ("--shrink",), ("--trace", "1")])
-def test_what_is_for_one_seed_is_refused_for_many(words: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_seed_options_are_rejected_without_a_seed(
+    words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit) as exited:
         main(["--seeds", "3", *words])
     assert exited.value.code == 2

@@ -11,6 +11,6 @@ from tests.simulation.runner import SIMULATOR
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", few_of(BUGS, 3, 3), ids=lambda bug: bug.slug)
-def test_the_bug_is_found(bug: Bug) -> None:
+def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"

@@ -16,13 +16,13 @@ LONG = 150
 
 
 @pytest.mark.slow
-def test_a_planted_bug_is_told_in_few_lines() -> None:
+def test_shrinking_halves_the_history_and_keeps_the_violation() -> None:
     bug = SIMULATOR.bug("votes-against-its-lock")
     assert bug is not None
     setup = dataclasses.replace(setup_of(bug), history=True)
     # Pick a seed with a long history. If the bug shows immediately, there is nothing to shrink.
     seed = next(seed for seed in range(50) if is_long(run_with(bug, seed, setup)))
-    smallest = shrink(functools.partial(run_with, bug, seed), setup_of(bug), most_tries=TRIES)
+    smallest = shrink(functools.partial(run_with, bug, seed), setup_of(bug), max_tries=TRIES)
     assert smallest is not None
     assert smallest.run.violation is not None
     assert smallest.run.violation.invariant in bug.breaks
@@ -36,11 +36,11 @@ def is_long(run: Run) -> bool:
     return run.violation is not None and sum(1 for _ in run.world.kernel.history.lines()) > LONG
 
 
-def test_a_run_that_is_fine_is_not_shrunk() -> None:
+def test_passing_run_is_not_shrunk() -> None:
     assert shrink(functools.partial(run_seed, 0), Setup()) is None
 
 
-def test_the_history_of_a_run_can_be_read_and_drawn() -> None:
+def test_history_lists_commits_and_votes_in_chronological_order() -> None:
     run = run_seed(0, Setup(history=True))
     lines = list(run.world.kernel.history.lines())
     assert any(" commits " in line for line in lines)
@@ -49,5 +49,5 @@ def test_the_history_of_a_run_can_be_read_and_drawn() -> None:
     assert times == sorted(times)
 
 
-def test_a_history_changes_nothing() -> None:
+def test_recording_the_history_does_not_change_the_run() -> None:
     assert run_seed(5).world.kernel.events == run_seed(5, Setup(history=True)).world.kernel.events

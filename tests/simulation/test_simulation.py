@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.hash_seeds import outputs
+from tests.simulation.hash_seeds import outputs_by_hash_seed
 from tests.simulation.runner import SIMULATOR, run_seed
 from tests.simulation.scenario import FAULTS, LIES, Scenario
 from tests.simulation.storms import (
-    a_writer_that_changes,
+    changing_sequencer,
     four_and_a_revoked_twin,
     four_in_a_disaster,
     losing_disks,
@@ -41,13 +41,15 @@ REACHED = (
 )
 
 
-def test_no_two_blocks_are_decided_at_one_height_and_worlds_recover(sim_seed: int) -> None:
+def test_consensus_is_safe_under_faults_and_recovers_afterwards(sim_seed: int) -> None:
     first = sim_seed * WORLDS_PER_SEED
     for seed in range(first, first + WORLDS_PER_SEED):
         run = run_seed(seed)
         if run.violation is not None:
             trace = "\n".join(run.world.kernel.history.lines())
-            pytest.fail(f"seed {seed}: {run.violation}\n{trace}\nagain: {SIMULATOR.again(seed)}", pytrace=False)
+            pytest.fail(
+                f"seed {seed}: {run.violation}\n{trace}\nagain: {SIMULATOR.repeat_command(seed)}", pytrace=False
+            )
 
 
 @pytest.mark.slow
@@ -58,7 +60,7 @@ def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_
 
 
 @pytest.mark.slow
-def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
+def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
     """Set order and object ids differ between processes, and must not affect a run."""
     code = (
         "from tests.simulation.shortcuts import install; install(setattr)\n"
@@ -66,7 +68,7 @@ def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
         "for seed in (3, 8, 21):\n"
         "    world = World(seed); world.run(); print(world.kernel.digest)\n"
     )
-    digests = outputs(code)
+    digests = outputs_by_hash_seed(code)
     assert len(digests) == 1
     assert len(digests.pop().split()) == 3
 
@@ -78,7 +80,7 @@ def let_validators_change(scenario: Scenario) -> Scenario:
 
 KINDS = (
     as_drawn,
-    a_writer_that_changes,
+    changing_sequencer,
     four_and_a_revoked_twin,
     let_validators_change,
     taking_turns_with_a_liar,
@@ -88,7 +90,7 @@ KINDS = (
 
 
 @pytest.mark.slow
-def test_the_chaos_reaches_the_states_that_matter() -> None:
+def test_every_fault_lie_and_rare_state_is_reached() -> None:
     """The oracles prove nothing about states that the simulator never reaches."""
     reached: dict[str, int] = {}
     for seed in range(150):

@@ -11,7 +11,7 @@ from agentworld_core.codec import decode
 from agentworld_core.messages import ActionEnvelope, Directory
 from agentworld_core.world.modules.module_table import last_beat
 from tests.simulation.adversary import Liar, Twin
-from tests.simulation.chain import Executions, action, beginning
+from tests.simulation.chain import Executions, action, genesis_state
 from tests.simulation.chaos import Chaos
 from tests.simulation.history import History
 from tests.simulation.kernel import Kernel, Violation
@@ -23,7 +23,7 @@ from tests.simulation.scenario import CALM, Scenario, draw
 from tests.unit.core.membership.worlds import first_directory
 
 T = TypeVar("T")
-RETRIED_AT_ONCE = 4
+MAX_RETRIES_PER_STEP = 4
 LAST_ACTION = 10**6
 JOINERS = ("j1", "j2")
 Adjust = Callable[[Scenario], Scenario]
@@ -47,7 +47,7 @@ class Setup:
 class Clients:
     """The submitted actions: their count, all of them by id, and those not yet known to be committed."""
 
-    made: int = 0
+    submitted: int = 0
     by_id: dict[str, ActionEnvelope] = field(default_factory=dict)
     waiting: dict[str, ActionEnvelope] = field(default_factory=dict)
 
@@ -61,7 +61,7 @@ class World:
         self.rng = self.kernel.rng("world")
         self.scenario = setup.adjust(draw(self.kernel.rng("scenario")))
         self.first_directory: Directory = first_directory(self.scenario.members, fault_model=self.scenario.fault_model)
-        self.beginning = beginning(
+        self.genesis_state = genesis_state(
             self.first_directory, leaseless=self.scenario.leaseless, beat_ms=self.scenario.beat_ms
         )
         self.executions = Executions()
@@ -111,24 +111,24 @@ class World:
         clients = self.clients
         self.kernel.after(self.rng.choice(self.scenario.pauses_between_actions), self._client)
         committed = max((node.chain for node in self.honest), key=lambda chain: chain.height).applied
-        for waiting in list(itertools.islice(clients.waiting.values(), RETRIED_AT_ONCE)):
+        for waiting in list(itertools.islice(clients.waiting.values(), MAX_RETRIES_PER_STEP)):
             if waiting.action_id in committed:
                 del clients.waiting[waiting.action_id]
             else:
                 self._submit(waiting)
-        if self.scenario.most_actions is not None and clients.made >= self.scenario.most_actions:
+        if self.scenario.most_actions is not None and clients.submitted >= self.scenario.most_actions:
             return
-        made = action(clients.made)
-        clients.made += 1
-        clients.by_id[made.action_id] = made
-        clients.waiting[made.action_id] = made
-        self._submit(made)
+        envelope = action(clients.submitted)
+        clients.submitted += 1
+        clients.by_id[envelope.action_id] = envelope
+        clients.waiting[envelope.action_id] = envelope
+        self._submit(envelope)
 
-    def _submit(self, made: ActionEnvelope) -> None:
+    def _submit(self, envelope: ActionEnvelope) -> None:
         """Submit an action to most nodes but not all, so that they may disagree on whether work is pending."""
         for node in self.nodes:
             if node.up and node.paused_until <= self.kernel.now and self.rng.random() < 0.8:
-                node.take_in(made)
+                node.add_to_pool(envelope)
 
     def _require_progress(self) -> None:
         """Require that all honest nodes commit a new action within the recovery time."""
@@ -149,9 +149,9 @@ class World:
             raise Violation("LIVE", f"no progress after healing: {', '.join(state)}")
         self.kernel.note("world", "recovered", f"after {self.kernel.now - healed} ms")
         if self.scenario.beat_ms:
-            self._require_time()
+            self._require_beat()
 
-    def _require_time(self) -> None:
+    def _require_beat(self) -> None:
         """Require that all honest nodes commit another beat, even though no agent acts."""
 
         def beats() -> list[int]:

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from tests.effort import few_of
-from tests.simulation.hash_seeds import outputs
+from tests.simulation.hash_seeds import outputs_by_hash_seed
 from tests.simulation.nodes.bugs import BUGS, SIMULATOR, Bug
 from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.runner import run_seed
@@ -44,7 +44,7 @@ REACHED = (
 def test_whole_nodes_are_safe_and_recover(sim_seed: int) -> None:
     run = run_seed(sim_seed)
     if run.violation is not None:
-        pytest.fail("\n".join([str(run.violation), *run.lines, SIMULATOR.again(sim_seed)]), pytrace=False)
+        pytest.fail("\n".join([str(run.violation), *run.lines, SIMULATOR.repeat_command(sim_seed)]), pytrace=False)
 
 
 @pytest.mark.long
@@ -73,7 +73,7 @@ def test_the_chaos_reaches_what_only_whole_nodes_do() -> None:
 @pytest.mark.slow
 def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
     code = "from tests.simulation.nodes.runner import run_seed\nfor seed in (3, 5, 8): print(run_seed(seed).digest)\n"
-    digests = outputs(code)
+    digests = outputs_by_hash_seed(code)
     assert len(digests) == 1
     assert len(digests.pop().split()) == 3
 

@@ -135,7 +135,7 @@ class World:
         if body.done() and not body.cancelled() and body.exception() is not None:
             error = body.exception()
             if isinstance(error, Violation):
-                self.fail(error.invariant, error.says)
+                self.fail(error.invariant, error.message)
             else:
                 raise error  # type: ignore[misc]
         self.over = True
