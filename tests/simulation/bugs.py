@@ -40,7 +40,7 @@ from tests.simulation import chain, node
 from tests.simulation.command import PlantedBug
 from tests.simulation.node import SimNode
 from tests.simulation.oracles import Oracles
-from tests.simulation.storms import (
+from tests.simulation.presets import (
     changing_membership,
     changing_sequencer,
     five_with_a_twin,

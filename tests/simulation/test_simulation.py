@@ -8,15 +8,15 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.hash_seeds import outputs_by_hash_seed
-from tests.simulation.runner import SIMULATOR, run_seed
-from tests.simulation.scenario import FAULTS, LIES, Scenario
-from tests.simulation.storms import (
+from tests.simulation.presets import (
     changing_sequencer,
     four_and_a_revoked_twin,
     four_in_a_disaster,
     losing_disks,
     taking_turns_with_a_liar,
 )
+from tests.simulation.runner import SIMULATOR, run_seed
+from tests.simulation.scenario import FAULTS, LIES, Scenario
 from tests.simulation.world import Setup, World, as_drawn
 
 WORLDS_PER_SEED = 4
