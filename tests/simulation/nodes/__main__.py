@@ -1,4 +1,4 @@
-"""`make simulate-nodes`: worlds of whole nodes by seed from the command line."""
+"""The command line of the whole-node simulator, behind `make simulate-nodes`."""
 
 from __future__ import annotations
 

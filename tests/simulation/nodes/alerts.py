@@ -1,4 +1,4 @@
-"""Alerts of simulated nodes: what they find, a receiver that fails in every way, and coordinators of the replay."""
+"""Alerts in the whole-node simulator: invented findings, an unreliable receiver, and redelivery coordinators."""
 
 from __future__ import annotations
 
@@ -47,16 +47,17 @@ FOLLOWED = NodeSettings(
 SUBJECTS = 64
 TASK_LEASE = {"duration_ms": 5_000, "renew_deadline_ms": 3_000, "retry_period_ms": 1_000}
 DELIVERED_SECONDS = 300.0
-"""In so much time another alert must reach its receiver, as long as there is one that has not: pauses double."""
+"""While alerts are outstanding, another one must arrive within this time. It is long because the backoff doubles."""
 
 
 class Alerting:
-    """The receiver of all alerts, which knows what nodes have accepted, and who has their dead letters replayed."""
+    """Plays the receiver of all alerts, and checks the oracles CONSERVED, FAIR and COORDINATOR."""
 
     def __init__(self, world: World):
         self._world = world
         self._rng = world.rng("alerts")
-        self._accepted: defaultdict[str, dict[Subject, str]] = defaultdict(dict)  # the newest about each subject
+        # by node: the id of the latest alert for each subject
+        self._accepted: defaultdict[str, dict[Subject, str]] = defaultdict(dict)
         self._taken: defaultdict[str, set[str]] = defaultdict(set)
         self._away_until = 0.0
         self._terms: Counter[str] = Counter()
@@ -64,7 +65,7 @@ class Alerting:
         self._leases: dict[str, LeaseService] = {}
 
     def store_at(self, path: Path) -> LeaseService:
-        """Returns the writer's lease, or the one of those who have a node's dead letters replayed."""
+        """Return the simulated store for a lease file: a node's redelivery lease, or else the sequencer lease."""
         name = path.name
         if not name.startswith(FOLLOWED.replay_lease):
             return self._world.lease
@@ -74,7 +75,7 @@ class Alerting:
         return self._leases[name]
 
     def create_sinks(self, _spec: DeliverySpec, **_options: object) -> dict[str, Sink]:
-        """Returns the receiver, for the node that asks."""
+        """Return the simulated receiver as the calling node's only sink."""
         process = PROCESS.get()
         assert process is not None
         return {"receiver": Sink(send=partial(self._receive, process.name))}
@@ -97,10 +98,13 @@ class Alerting:
         if fate == "lies":
             raise SinkFailed("the receiver has taken it, and the connection broke")
 
-    # What a node does
+    # Instrumentation of a node
 
     def watch(self, machine: Machine, alerts: AlertService) -> None:
-        """Gives a node something to find, and notes what it accepts and replays."""
+        """Inject findings into a node that has just started, and record the alerts that it accepts and redelivers.
+
+        Also check that the node's queue still holds every undelivered alert from before the restart.
+        """
         name, delivery, queue = machine.name, alerts.delivery, alerts.delivery.queue
         find, accept, redeliver, run = delivery.find, queue.accept, queue.redeliver, alerts._redeliver
         rng = self._world.rng(f"findings/{name}/{machine.life}")
@@ -108,7 +112,8 @@ class Alerting:
         def finding(spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> list[Finding]:
             count = 0 if self._world.calm else rng.choice((0, 0, 0, 1, 2, 8))
             says = {"node_id": name, "severity": WARN, "message": "invented", "found_ms": unix_ms()}
-            # Of more subjects than there is room for letters, since a newer word on one takes the place of the last.
+            # Use more subjects than the queue can hold, because a newer alert replaces an older one with the same
+            # subject.
             codes = [f"invented_{number}" for number in rng.sample(range(SUBJECTS), count)]
             return [*find(spec, told), *(Finding(code=code, **says) for code in codes)]  # type: ignore[arg-type]
 
@@ -142,25 +147,30 @@ class Alerting:
             self._world.fail("CONSERVED", f"{name} has forgotten {len(forgotten)} alerts that it had accepted")
 
     def _missing(self, name: str) -> set[str]:
-        """Returns the newest alerts about their subjects that have not arrived."""
+        """Return the ids of the node's undelivered alerts, counting only the latest one for each subject."""
         return set(self._accepted[name].values()) - self._taken[name]
 
     def _check_fair(self, name: str, taken: Counter[str], left: Counter[str], now_ms: int) -> None:
-        """Checks that letters without room have their turn: in each run after a streak, else first in the next run."""
+        """Check that redelivery does not starve the dead letters that were evicted for capacity.
+
+        One of them is due after each streak of other letters. If a run takes none, the next run must take one.
+        """
         others, evicted = taken[RETRY_LIMIT], taken[CAPACITY]
         streak = FOLLOWED.replay.max_retry_limit_exceeded_streak
         promised_ms = self._promised.pop(name, now_ms + 1)
-        # A record from the future is that of a clock that was wrong, and counts for nothing.
+        # A record dated in the future comes from a wrong clock, and is ignored.
         is_due = promised_ms <= now_ms and taken.total() > 0
         if left[CAPACITY] and (others > streak * (evicted + 1) or (is_due and not evicted)):
             self._world.fail("FAIR", f"{name} replays {others} that ran out of attempts and {evicted} without room")
         if left[CAPACITY] and not evicted:
             self._promised[name] = now_ms
 
-    # What must be true in the end
+    # Final check
 
     async def judge(self) -> None:
-        """Waits until all that was accepted has arrived; raises Violation."""
+        """Wait until every accepted alert has arrived. Raise Violation if delivery stalls or the counters do not add
+        up.
+        """
         fewest, deadline = None, 0.0
         while True:
             lost: dict[str, int] = {}
@@ -181,7 +191,7 @@ class Alerting:
 
 
 class Coordinator:
-    """An operator as nodes see it: it takes the lease of a node's dead letters, and tells the node to replay them."""
+    """Plays an operator that takes a node's redelivery lease and commands the node to redeliver its dead letters."""
 
     def __init__(self, world: World, name: str):
         self._world = world
@@ -189,14 +199,14 @@ class Coordinator:
         self._rng: random.Random = world.rng(f"coordinator/{name}")
 
     async def run(self) -> None:
-        """Looks after all validators until it is cancelled."""
+        """Trigger redelivery on all nodes at random intervals, until cancelled."""
         while True:
             await asyncio.sleep(self._rng.uniform(0.5, 3))
             for machine in self._world.machines.values():
                 try:
                     await self._redeliver(machine)
                 except NotAvailable:
-                    continue  # the node is down, and has its turn in the next round
+                    continue  # the node is down; retry in the next round
                 except AgentWorldError as error:
                     self._world.reach("coordinator refused")
                     self._world.note(self._name, "is refused", f"by {machine.name}: {error}")
@@ -215,18 +225,18 @@ class Coordinator:
         if taken is None:
             return
         if not self._world.calm and self._rng.random() < 0.3:
-            # It stands still, and does not notice that the other one has taken over.
+            # Stall, so that the other coordinator can take the lease without this one noticing.
             await asyncio.sleep(self._rng.uniform(1, 6))
         letters = 0
         try:
             letters = await machine.ask(lambda node: self._command(node, term), seconds=5)
         finally:
             if not letters:
-                # The node may go on by itself.
+                # Release the lease, so that the node can redeliver by itself.
                 await lease.write(dataclasses.replace(wanted, holder=None, expected_version=taken.version))
 
     async def _command(self, node: Node, term: int) -> int:
-        """Tells a node to replay what is due, and returns how many letters that were."""
+        """Send a node a signed redelivery command, and return the number of letters that it redelivered."""
         signer, alerts = node.keyring.signer_at(node.ledger.chain.next_height), node.alerts
         if signer is None or alerts is None:
             return 0

@@ -1,4 +1,7 @@
-"""Bugs on purpose, in what only whole nodes run: roles, recovery, stores; each must be found by the oracles."""
+"""Planted bugs for the code that only whole nodes run, such as roles, recovery and storage.
+
+The oracles must detect each of them within a bounded number of seeds.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,7 @@ Adjust = Callable[[Scenario], Scenario]
 
 
 def with_faults(*kinds: str, **changes: Any) -> Adjust:
-    """Worlds in which only these faults happen, often, and what else is changed."""
+    """Return a scenario adjustment that enables only these faults, at a high rate, and applies ``changes``."""
 
     def adjust(drawn: Scenario) -> Scenario:
         return dataclasses.replace(drawn, faults=dict.fromkeys(kinds, 1.0), every_seconds=(0.2, 1.5), **changes)
@@ -84,13 +87,13 @@ TRANSFERS = with_faults("pause", wishes={"transfer": 1.0})
 
 @dataclass(frozen=True)
 class Bug(PlantedBug):
-    """A bug: what is broken, the invariants that it breaks, and the faults that it needs to do harm."""
+    """A planted bug: a monkeypatch, and a scenario adjustment that enables the faults that trigger it."""
 
     patch: Callable[[pytest.MonkeyPatch], None] = lambda _: None
     where: Adjust = CRASHES
 
 
-# Stores and recovery
+# Storage and recovery
 
 
 def sync_nothing(patch: pytest.MonkeyPatch) -> None:
@@ -115,7 +118,7 @@ def recover_no_votes(patch: pytest.MonkeyPatch) -> None:
 
 
 def forget_votes_in_use(patch: pytest.MonkeyPatch) -> None:
-    """Removes everything, whatever is decided, whenever a vote is stored."""
+    """Delete all stored votes, including those of undecided heights, whenever a vote is stored."""
     put = VotesFile.put
 
     def forgetting(self: VotesFile, *signed: SignedMessage) -> None:
@@ -152,13 +155,13 @@ def lose_the_nonces(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_late_actions(patch: pytest.MonkeyPatch) -> None:
-    """Executes what comes after later actions of its agent."""
+    """Execute an action even after a later action of the same agent."""
     use = NonceWindow.use
     patch.setattr(NonceWindow, "use", lambda window, nonce, **_rules: use(window, nonce))
 
 
 def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
-    """A module counts the calls of its process, whatever its state says."""
+    """Make a module's state depend on the number of calls in its process, which is nondeterministic."""
     make = modules.sandbox
 
     def remembering() -> FakeSandbox:
@@ -174,7 +177,7 @@ def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
 
 
 def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
-    """Says of what waits that it is committed."""
+    """Report pending actions as committed."""
     known = GatewayRole._lookup
 
     def boasting(self: GatewayRole, action_id: str) -> Receipt | PendingAction | None:
@@ -187,7 +190,7 @@ def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(GatewayRole, "_lookup", boasting)
 
     async def wait(_self: CommitWaiters, _action_ids: Sequence[str], *, seconds: float) -> None:
-        """Takes all for settled."""
+        """Return immediately, as if all actions were finalized."""
 
     patch.setattr(CommitWaiters, "wait", wait)
 
@@ -217,7 +220,7 @@ def take_actions_unchecked(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_blocks_unchecked(patch: pytest.MonkeyPatch) -> None:
-    """Believes whoever serves blocks that there was a quorum for them."""
+    """Accept blocks from peers without verifying their certificates."""
 
     def replay(chain: Any, bundle: BlockBundle, *, verified: Any = None) -> core_block.Execution:
         from agentworld_core.ledger.validate import check_block
@@ -228,7 +231,7 @@ def take_blocks_unchecked(patch: pytest.MonkeyPatch) -> None:
 
 
 def ask_nobody(patch: pytest.MonkeyPatch) -> None:
-    """Fetches blocks only from who said so lately."""
+    """Ignore the heights that peers claim and that consensus has decided, which normally trigger block sync."""
     patch.setattr(Synchronizer, "record_decided", lambda _self, _height: None)
     patch.setattr(Synchronizer, "record_claim", lambda _self, _peer, _height: None)
 
@@ -238,17 +241,17 @@ def believe_the_dht(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_evidence(patch: pytest.MonkeyPatch) -> None:
-    """Neither takes proofs from gossip nor serves them."""
+    """Neither accept equivocation evidence from gossip nor serve it."""
     keep_to_itself(patch, SharedEvidence)
 
 
 def keep_revocations(patch: pytest.MonkeyPatch) -> None:
-    """Neither takes revocations from gossip nor serves them."""
+    """Neither accept revocations from gossip nor serve them."""
     keep_to_itself(patch, SharedRevocations)
 
 
 def keep_to_itself(patch: pytest.MonkeyPatch, kind: type[SignedSet[Any]]) -> None:
-    """Leaves one kind of signed items out of gossip and answers."""
+    """Exclude one kind of signed item from gossip and from anti-entropy responses."""
     heard, serve = SignedSetExchange._on_gossip, SignedSetExchange._serve
 
     def on_gossip(self: SignedSetExchange[Any], peer_id: str, payload: bytes) -> None:
@@ -263,12 +266,12 @@ def keep_to_itself(patch: pytest.MonkeyPatch, kind: type[SignedSet[Any]]) -> Non
 
 
 def vote_unasked(patch: pytest.MonkeyPatch) -> None:
-    """Never compares revocations, and says nothing of them."""
+    """Never compare revocations with peers, and treat them as in sync from the start."""
     patch.setattr(RevocationComparer, "start", lambda self, _tasks: self.revocations_synced.set())
 
 
 def adopt_unannounced(patch: pytest.MonkeyPatch) -> None:
-    """Puts a directory in force as soon as governance hands it in."""
+    """Schedule a membership directory as soon as it is submitted, without waiting for a block to carry it."""
     submit = MembershipRole.submit_directory
 
     async def adopt(self: MembershipRole, proposed: Directory) -> dict[str, Any]:
@@ -283,7 +286,7 @@ def adopt_unannounced(patch: pytest.MonkeyPatch) -> None:
 
 
 def promise_transfers(patch: pytest.MonkeyPatch) -> None:
-    """Says that the target writes before the store of the lease says so."""
+    """Report a sequencer transfer as complete without writing the lease."""
 
     async def hand_over(_self: Handover, wish: WriterTransfer, _lease: Any) -> Writer:
         return Writer(wish.target_id, wish.term + 1)
@@ -292,7 +295,7 @@ def promise_transfers(patch: pytest.MonkeyPatch) -> None:
 
 
 def write_without_lease(patch: pytest.MonkeyPatch) -> None:
-    """Proposes in whatever term it has heard of, whoever holds the lease."""
+    """Propose in any observed term, regardless of which node holds the lease."""
     patch.setattr(Handover, "may_write", lambda _self: True)
     observed = ValidatorRole.lease_observed
 
@@ -303,7 +306,7 @@ def write_without_lease(patch: pytest.MonkeyPatch) -> None:
 
 
 def trust_the_clock_alone(patch: pytest.MonkeyPatch) -> None:
-    """Takes no block that is ahead of its own clock, though its parent was."""
+    """Reject a block whose timestamp is ahead of the local clock, even if its parent's was too."""
     patch.setattr(
         Executor,
         "_is_too_far_ahead",
@@ -319,7 +322,7 @@ def keep_alerts_in_memory(patch: pytest.MonkeyPatch) -> None:
 
 
 def replay_by_attempts_alone(patch: pytest.MonkeyPatch) -> None:
-    """Replays what ran out of attempts as long as there is any."""
+    """Always redeliver the letters that ran out of attempts first, which starves those evicted for capacity."""
 
     def choose(policy: RedeliveryPolicy, *letters: Sequence[Any], **_turn: bool) -> tuple[list[Any], bool]:
         return list(itertools.chain(*letters))[: policy.max_per_run], False
@@ -328,7 +331,7 @@ def replay_by_attempts_alone(patch: pytest.MonkeyPatch) -> None:
 
 
 def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:
-    """Obeys whoever has had the lease."""
+    """Accept redelivery commands from a coordinator of an earlier term."""
 
     def check(*arguments: Any, highest_term: int, **options: Any) -> None:
         check_command(*arguments, highest_term=0, **options)
@@ -336,7 +339,7 @@ def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(node_alerts, "check_command", check)
 
 
-# Homes of a shared world
+# Control planes of a shared world
 
 
 def run_all_members(patch: pytest.MonkeyPatch) -> None:
@@ -393,7 +396,7 @@ BUGS = (
 
 
 def simulate(seed: int, bug: Bug | None = None, *, trace: int | None = None) -> Outcome:
-    """Runs a seed for the command, with the bug planted if there is one; what is broken is mended afterwards."""
+    """Run a seed for the command line, with the bug planted if there is one, and undo its patches afterwards."""
     if bug is None:
         return run_seed(seed, full=trace is not None)
     with pytest.MonkeyPatch.context() as patch:

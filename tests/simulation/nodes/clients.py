@@ -1,4 +1,4 @@
-"""Clients that submit actions until each is committed, to whichever node answers, and remember what they were told."""
+"""Simulated clients that submit actions to random nodes and record the acknowledgments for the oracles."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ANSWER_SECONDS = 8.0
 
 
 class Client:
-    """One agent; its next action comes when the one before is committed, as far as it was told."""
+    """An agent that retries each action until it is acknowledged, and only then submits the next."""
 
     def __init__(self, world: World, name: str, *, key: str = ""):
         self.world = world
@@ -32,7 +32,7 @@ class Client:
         self.agent = Agent(signer(key or name), world_id=WORLD, actor_id=name, clock=lambda: 1_000_000)
 
     async def run(self) -> None:
-        """Acts until the chaos is over."""
+        """Submit actions until the chaos phase ends."""
         await self.act("agent.register", {"position": [0, 0]})
         step = 0
         while not self.world.calm:
@@ -42,15 +42,15 @@ class Client:
         await self.end()
 
     async def hand_in(self, step: int) -> None:
-        """Has the next action committed."""
+        """Submit the next action and wait for its commit."""
         await self.act("agent.move", {"to": [step, self.rng.randrange(100)]})
 
     async def end(self) -> None:
-        """Acts once more, now that all is healed."""
+        """Submit a final action after the chaos phase."""
         await self.act("agent.move", {"to": [0, 0]})
 
     async def act(self, kind: str, payload: dict[str, Any]) -> None:
-        """Submits an action again and again until somebody says that it is committed."""
+        """Submit an action to random nodes until one reports it as committed. Sometimes try a forged copy first."""
         action, machines = self.agent.act(kind, payload), list(self.world.machines.values())
         told = max(self.world.acknowledged.values(), default=0)
         if self.rng.random() < 0.1:
@@ -69,22 +69,25 @@ class Client:
             await asyncio.sleep(self.rng.uniform(0.05, 0.5))
 
     async def _forge(self, action: ActionEnvelope) -> None:
-        """Hands in an action that it has not signed, which every node must refuse."""
+        """Submit an action with an invalid signature, and fail the run if a node accepts it."""
         machine = self.rng.choice(list(self.world.machines.values()))
-        with contextlib.suppress(AgentWorldError):  # nobody is there
+        with contextlib.suppress(AgentWorldError):  # the node is down or does not respond
             (result,) = await machine.ask(lambda node: node.gateway.submit([action]), seconds=ANSWER_SECONDS)
             if isinstance(result, Accepted):
                 self.world.fail("FORGED", f"{machine.name} takes an action that {self.name} has not signed")
 
 
 class HastyClient(Client):
-    """An agent that hands each action in once, and does not wait for what becomes of it."""
+    """An agent that submits each action once and does not wait for its commit."""
 
     async def hand_in(self, step: int) -> None:
         await self.hand_in_once(self.agent.act("agent.move", {"to": [step, 0]}))
 
     async def hand_in_once(self, action: ActionEnvelope) -> Machine | None:
-        """Returns the node that has taken the action, None when nobody has said so."""
+        """Submit an action once, and return the machine that accepted it.
+
+        Return None if the action was not accepted, or if the machine has lost its memory in the meantime.
+        """
         machine = self.rng.choice(list(self.world.machines.values()))
         losses = machine.losses
         try:
@@ -94,20 +97,20 @@ class HastyClient(Client):
         return machine if isinstance(result, Accepted) and losses == machine.losses else None
 
     async def end(self) -> None:
-        """Leaves it at that."""
+        """Submit no final action."""
 
 
 class TrustingClient(HastyClient):
-    """An agent that hands each action in once, and relies on the node that took it."""
+    """An agent that submits each action once and relies on the accepting node to get it committed."""
 
     async def hand_in(self, step: int) -> None:
         action = self.agent.act("agent.move", {"to": [step, 0]})
         machine = await self.hand_in_once(action)
         if machine is None:
-            return  # nobody has promised anything
+            return  # no node has accepted it
         losses = machine.losses
         self.world.promised[action.action_id] = (machine, losses)
-        # The next one would come before it, if it were faster.
+        # Wait for the commit, because the next action could otherwise overtake this one.
         while not self.world.calm and losses == machine.losses and not self.world.is_committed(action.action_id):
             await asyncio.sleep(0.25)
             await self._look_up(action, machine, losses)

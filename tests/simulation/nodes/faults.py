@@ -1,4 +1,7 @@
-"""What is done to a world: each fault does its harm, lasts a while, and undoes what does not mend itself."""
+"""The faults of the whole-node simulator. Each is a coroutine that injects the fault, waits, and then reverts it.
+
+``--help`` prints the docstrings of the functions in FAULTS, so keep each to one line.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,12 @@ if TYPE_CHECKING:
 LEASE_SECONDS = 3.0
 SLIGHTLY_MS, HOUR_MS = 2_000, 3_600_000
 ENDING_SECONDS = 15.0
-"""As long as a node takes to end at most."""
+"""The longest time that a node takes to exit after a disk failure."""
 Fault = Callable[["World", random.Random], Coroutine[Any, Any, None]]
 
 
 def _some(world: World, rng: random.Random) -> list[Machine]:
-    """Returns one machine, sometimes the writer's, sometimes several."""
+    """Choose the machines that a fault affects: usually one, sometimes the sequencer's, sometimes several."""
     machines = list(world.machines.values())
     if rng.random() < 0.3:
         writing = [
@@ -34,17 +37,17 @@ def _some(world: World, rng: random.Random) -> list[Machine]:
 
 
 async def kill(world: World, rng: random.Random) -> None:
-    """Some processes are killed and started again."""
+    """Kill some node processes and restart them."""
     await _down(world, rng, lambda machine: machine.crash(power=False))
 
 
 async def power_cut(world: World, rng: random.Random) -> None:
-    """Some machines lose their power: what was not synced is lost in part, or torn."""
+    """Cut the power of some machines, which loses or tears unsynced writes."""
     await _down(world, rng, lambda machine: machine.crash(power=True))
 
 
 async def power_cut_within(world: World, rng: random.Random) -> None:
-    """Some machines lose their power in the middle of an operation of the disk."""
+    """Cut the power of some machines in the middle of a disk operation."""
     await _down(world, rng, lambda machine: machine.cut_power_in(rng.randint(1, 40)))
 
 
@@ -59,7 +62,7 @@ async def _down(world: World, rng: random.Random, how: Callable[[Machine], None]
 
 
 async def stop(world: World, rng: random.Random) -> None:
-    """A node is stopped as SIGTERM does, and started again."""
+    """Stop a node gracefully, as SIGTERM does, and restart it."""
     (machine, *_) = _some(world, rng)
     await machine.stop()
     await asyncio.sleep(rng.uniform(0, 3))
@@ -67,12 +70,12 @@ async def stop(world: World, rng: random.Random) -> None:
 
 
 async def wipe(world: World, _rng: random.Random) -> None:
-    """A node that does not vote loses all that it has, and fetches it from the others."""
+    """Erase the gateway's disk, so that it must sync from its peers."""
     world.machines["g0"].wipe()
 
 
 async def pause(world: World, rng: random.Random) -> None:
-    """Some processes stand still for up to twice the lease, and go on as if nothing had been."""
+    """Suspend some processes for up to two lease durations, and resume them."""
     processes = [machine.process for machine in _some(world, rng)]
     names = [process.name for process in processes if process is not None]
     world.note("world", "pauses", " ".join(names))
@@ -87,7 +90,7 @@ async def pause(world: World, rng: random.Random) -> None:
 
 
 async def split(world: World, rng: random.Random) -> None:
-    """The network falls into groups."""
+    """Partition the network into two groups."""
     names = list(world.machines)
     rng.shuffle(names)
     cut = rng.randrange(1, len(names))
@@ -100,7 +103,7 @@ async def split(world: World, rng: random.Random) -> None:
 
 
 async def one_way(world: World, rng: random.Random) -> None:
-    """In some directions nothing arrives, and no side notices a broken connection."""
+    """Drop all messages in some directions, without breaking the connections."""
     names = list(world.machines)
     pairs = {(peer_id(a), peer_id(b)) for a in names for b in names if a != b and rng.random() < 0.3}
     world.note("network", "deaf", f"{len(pairs)} directions")
@@ -110,7 +113,7 @@ async def one_way(world: World, rng: random.Random) -> None:
 
 
 async def slow_disk(world: World, rng: random.Random) -> None:
-    """Everything that threads do at one node takes up to a thousand times as long."""
+    """Make the thread work of some nodes up to a thousand times slower."""
     for machine in _some(world, rng):
         process = machine.process
         if process is not None:
@@ -123,7 +126,7 @@ async def slow_disk(world: World, rng: random.Random) -> None:
 
 
 async def disk_error(world: World, rng: random.Random) -> None:
-    """A sync fails, which ends the node; it is started again."""
+    """Fail a node's next fsync, which makes it exit, and restart it."""
     (machine, *_) = _some(world, rng)
     machine.excused = "a sync fails"
     machine.disk.failing_syncs = 1
@@ -134,7 +137,7 @@ async def disk_error(world: World, rng: random.Random) -> None:
 
 
 async def disk_full(world: World, rng: random.Random) -> None:
-    """There is no room on the disk of a node for a while."""
+    """Leave a node without free disk space for a while."""
     (machine, *_) = _some(world, rng)
     machine.excused = "the disk is full"
     machine.disk.capacity = 0
@@ -146,7 +149,7 @@ async def disk_full(world: World, rng: random.Random) -> None:
 
 
 async def lease_away(world: World, rng: random.Random) -> None:
-    """The lease service does not answer."""
+    """Make the lease service unavailable for a while."""
     world.note("lease", "away", "")
     world.lease.away = True
     await asyncio.sleep(rng.uniform(0.5, 3 * LEASE_SECONDS))
@@ -155,7 +158,7 @@ async def lease_away(world: World, rng: random.Random) -> None:
 
 
 async def lease_edited(world: World, rng: random.Random) -> None:
-    """The lease is edited or deleted by hand."""
+    """Edit or delete the lease, as an administrator might."""
     record = world.lease.record
     if rng.random() < 0.3:
         world.lease.delete()
@@ -165,7 +168,7 @@ async def lease_edited(world: World, rng: random.Random) -> None:
 
 
 async def wall_clock(world: World, rng: random.Random) -> None:
-    """The time of day of some nodes, at times of all, is wrong, at times by an hour, and is put right."""
+    """Skew the wall clocks of some or all nodes by two seconds or an hour, then correct them."""
     chosen, skew_ms = _some(world, rng), rng.choice((-SLIGHTLY_MS, SLIGHTLY_MS, -HOUR_MS, HOUR_MS))
     for machine in chosen:
         world.note(machine.name, "clock", f"{skew_ms} ms off")
@@ -194,7 +197,7 @@ FAULTS: dict[str, Fault] = {
 
 
 async def heal(world: World) -> None:
-    """Undoes everything that is left, and starts whoever is down."""
+    """Revert all remaining faults and restart the nodes that are down."""
     world.hub.heal()
     world.hub.silent.clear()
     world.hub.conditions = CALM
@@ -207,7 +210,7 @@ async def heal(world: World) -> None:
             machine.process.resume()
             machine.process.slowness = 1.0
         machine.start_again()
-    # What was done to a disk may end its node a little later; from then on nothing may.
+    # An earlier disk fault may still make a node exit. After this wait, any exit is a violation.
     await asyncio.sleep(ENDING_SECONDS)
     for machine in world.machines.values():
         machine.excused = ""

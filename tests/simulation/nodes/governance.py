@@ -1,4 +1,4 @@
-"""People who govern a world while it is disturbed: they move the writer, and change members, weights and keys."""
+"""Simulated administrators who transfer the sequencer lease and change members, weights and keys under faults."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ WISH_MS = 60_000
 
 
 class Governance:
-    """Wants one thing after another, and remembers what it was promised."""
+    """Makes random governance requests one at a time, and records the acknowledged revocations.
+
+    Each request in ``scenario.WISHES`` is implemented by the private method of the same name.
+    """
 
     def __init__(self, world: World):
         self.world = world
@@ -33,7 +36,7 @@ class Governance:
         self._revoked: set[str] = set()
 
     async def run(self) -> None:
-        """Governs until the chaos is over."""
+        """Make requests until the chaos phase ends."""
         wishes = self.world.scenario.wishes
         while wishes and not self.world.calm:
             await asyncio.sleep(self.rng.uniform(0.3, 4.0))
@@ -64,7 +67,7 @@ class Governance:
         directory = self._latest(machine)
         chosen = self.rng.choice(directory.members)
         if self.world.liars:
-            return  # a heavier liar might be more than the quorum tolerates
+            return  # a weight change could give the liars more weight than the quorum tolerates
         weight = 2 if chosen.weight == 1 and all(item.weight == 1 for item in directory.members) else 1
         await self._change(
             machine, directory, members=with_member(directory, dataclasses.replace(chosen, weight=weight))
@@ -79,7 +82,7 @@ class Governance:
             joined = with_member(directory, member(name, generations=(self.generations[name],)))
             await self._change(machine, directory, members=joined)
         elif len(names) > 3 * len(self.world.liars) + 1 or not self.world.liars:
-            # Who stays must tolerate the liars, if there are any.
+            # The remaining members must still tolerate the liars.
             await self._change(machine, directory, members=without_member(directory, self.rng.choice(sorted(names))))
 
     async def _rotate(self, machine: Machine) -> None:
@@ -96,10 +99,10 @@ class Governance:
         await self._change(machine, directory, members=with_keys(directory, name, keys))
 
     async def _revoke(self, machine: Machine) -> None:
-        """Revokes a key that no validator signs with any more, or that of a liar."""
+        """Revoke a superseded key of a validator, or a liar's key."""
         directory = self._latest(machine)
         if not self._in_force(directory):
-            return  # who has rotated its keys still signs with the old one, and it might be missed
+            return  # until the rotation is active, the validator still needs its old key to vote
         old = [
             key.key_id
             for item in directory.members
@@ -117,7 +120,7 @@ class Governance:
         self.world.reach("revoked")
 
     async def _fork(self, machine: Machine) -> None:
-        """Signs two directories for one epoch, and gives each to another node."""
+        """Sign two different directories for the same epoch, and submit each to a random node."""
         directory = self._latest(machine)
         other = self.rng.choice(list(self.world.machines.values()))
         for target, reason in ((machine, "one"), (other, "another")):
@@ -130,7 +133,7 @@ class Governance:
 
     @property
     def revoked(self) -> Collection[str]:
-        """The keys of which somebody was told that they are revoked."""
+        """The ids of the keys whose revocation a node has acknowledged."""
         return self._revoked
 
     async def _change(self, machine: Machine, current: Directory, **changes: object) -> None:
@@ -138,7 +141,7 @@ class Governance:
         members = " ".join(f"{item.member_id}x{item.weight}" for item in directory.members)
         self.world.note("people", "propose", f"epoch {directory.epoch} at {machine.name}: {members}")
         await machine.ask(lambda node: node.membership.submit_directory(directory), seconds=ANSWER_SECONDS)
-        # The next change is built on this one, so it has to be in force or forgotten before.
+        # The next change builds on this one, so wait until it is committed or presumably lost.
         for _ in range(40):
             await asyncio.sleep(0.5)
             if self._latest(machine).epoch >= directory.epoch:
@@ -150,7 +153,7 @@ class Governance:
         return any(chain.directory_at(chain.next_height).epoch >= directory.epoch for chain in chains)
 
     def _latest(self, machine: Machine) -> Directory:
-        """Returns the newest directory that anybody knows of, the machine's own first."""
+        """Return the latest membership directory that any running node has, preferring the given machine's."""
         machines = [machine, *self.world.machines.values()]
         known = [one.node.ledger.chain.directories[-1].directory for one in machines if one.node is not None]
         return max(known, key=lambda directory: directory.epoch, default=self.world.material.genesis.directory)

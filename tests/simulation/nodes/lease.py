@@ -1,4 +1,4 @@
-"""The lease service of simulated nodes: one record with compare-and-swap, slow, away, deleted or edited at times."""
+"""The lease service of the whole-node simulator: a compare-and-swap record with latency and outages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 
 
 class LeaseService:
-    """Keeps the record and who has held which term; ``note`` is told of every change of the holder."""
+    """Holds the lease record, and in ``granted`` every (term, holder) pair it has had. ``note`` logs the changes."""
 
     def __init__(self, rng: random.Random, note: Callable[[str, str], None]):
         self.record: LeaseRecord | None = None
@@ -46,13 +46,13 @@ class LeaseService:
         await self._written.wait()
 
     def delete(self) -> None:
-        """Forgets the record, as when somebody deletes the object."""
+        """Delete the record, as an administrator might delete the Lease object."""
         self._note("deleted", "")
         self.record = None
         self._tell()
 
     def edit(self, holder: str | None, term: int) -> None:
-        """Writes what nobody asked for, as when somebody edits the object by hand."""
+        """Overwrite the holder and term, as an administrator might edit the Lease object."""
         if self.record is not None:
             self._note("edited", f"{holder or 'nobody'} has term {term}")
             self._put(dataclasses.replace(self.record, holder=holder, term=term))
@@ -68,6 +68,7 @@ class LeaseService:
         self._written = asyncio.Event()
 
     async def _reach(self) -> None:
+        """Simulate the latency of one trip to or from the service. Raise NotAvailable during an outage."""
         await asyncio.sleep(self._rng.uniform(*self.seconds))
         if self.away:
             raise NotAvailable("the lease service is away")

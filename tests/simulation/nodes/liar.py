@@ -1,6 +1,6 @@
-"""A validator that signs twice, serves wrong content late or never, lies about sets of proofs, and sends rubbish.
+"""A Byzantine validator for the whole-node simulator.
 
-It is a production node whose network says more.
+It is a production node whose network layer is wrapped to send additional messages and to tamper with its responses.
 """
 
 from __future__ import annotations
@@ -42,8 +42,10 @@ NEVER_SECONDS = 60.0
 
 
 class Liar:
-    """Contradicts its validator's votes towards some of the others, spoils what they ask it for, denies what it knows
-    of revocations, makes up evidence, and repeats what it has heard: as it was, damaged, on other topics, in requests.
+    """Misbehaves on behalf of one validator.
+
+    It sends conflicting votes to some peers, corrupts or delays its responses, misreports its revocations, and forges
+    evidence. It also replays overheard gossip and requests, unchanged, corrupted or on other topics.
     """
 
     def __init__(self, world: World, name: str):
@@ -58,9 +60,10 @@ class Liar:
         self._asked: deque[tuple[str, bytes]] = deque(maxlen=HEARD)
 
     def take(self, network: SimulatedNetwork) -> None:
-        """Has its way with the network of a new life of its validator."""
+        """Wrap the request handlers of the validator's network. This is called at every start of the node."""
         self._network = network
-        # Who has been slow is seldom asked again, so in some lives it answers in time: else few of its lies were heard.
+        # Peers rarely ask a slow node again. Respond promptly after some restarts, or few corrupt responses would be
+        # seen.
         is_slow = self.rng.random() < 0.5
         serve = network.serve
 
@@ -77,7 +80,7 @@ class Liar:
         network.serve = spoiling  # type: ignore[method-assign]
 
     async def run(self) -> None:
-        """Sends rubbish until the chaos is over."""
+        """Send garbage and poison the DHT until the chaos phase ends, if the scenario enables it."""
         if not self.world.scenario.rubbish:
             return
         while not self.world.calm:
@@ -89,15 +92,15 @@ class Liar:
                 self._sending = process.spawn(self._send_rubbish(self._network))
 
     def hear(self, topic: str, payload: bytes) -> None:
-        """Remembers what somebody has published."""
+        """Record a gossip message for later replay."""
         self._heard.append((topic, payload))
 
     def overhear(self, protocol: str, payload: bytes) -> None:
-        """Remembers what somebody has asked for."""
+        """Record a request for later replay."""
         self._asked.append((protocol, payload))
 
     async def _send_rubbish(self, network: SimulatedNetwork) -> None:
-        with contextlib.suppress(AgentWorldError):  # refused, or too large, or nobody there
+        with contextlib.suppress(AgentWorldError):  # rejected, too large, or the peer is down
             if self._asked and self.rng.random() < 0.5:
                 protocol, payload = self.rng.choice(self._asked)
                 peer = self.rng.choice(network.connected() or (self.peer_id,))
@@ -108,7 +111,7 @@ class Liar:
                 network.whisper(topic, self._damaged(self.rng.choice(self._heard)[1]), to=to.__contains__)
 
     def _mislead(self, said: MemoryDiscovery) -> None:
-        """Says on the DHT that it has all blocks, and that there are more than there are; damages directories."""
+        """Claim on the DHT to have all blocks and an inflated height, and corrupt the other published values."""
         world_id = self.world.material.genesis.world_id
         said.provided.update(keys_of_blocks(world_id, 0, EVERY_BLOCK))
         for key, value in said.values.items():
@@ -119,7 +122,7 @@ class Liar:
             self.world.reach("lie on the DHT")
 
     def _damaged(self, payload: bytes) -> bytes:
-        """Returns the payload with some of it changed, cut, repeated, made up, or as it was."""
+        """Return the payload with bytes changed, truncated, partly repeated, replaced with noise, or unchanged."""
         data, place = bytearray(payload), self.rng.randrange(len(payload) + 1)
         match self.rng.randrange(5):
             case 0:
@@ -134,7 +137,7 @@ class Liar:
         return bytes(data)
 
     def contradict(self, vote: Vote, topic: str) -> None:
-        """Signs the opposite of a vote of its own, and lets some hear it."""
+        """Sometimes sign a vote that conflicts with the validator's own, and send it to some peers."""
         if self._network is None or self.rng.random() > 0.2:
             return
         wrong = None if vote.block_hash is not None else content_id(self.rng.randbytes(8))
@@ -148,11 +151,11 @@ class Liar:
 
     @property
     def _denies(self) -> bool:
-        """True while it lies about revocations, checkpoints and evidence."""
+        """Whether it currently lies about revocations, checkpoints and evidence."""
         return self.world.scenario.false_sets and not self.world.calm
 
     def deny(self, said: RevocationCheckpoint, topic: str) -> None:
-        """Signs another checkpoint than its own, and lets some hear it."""
+        """Sign a revocation checkpoint with a wrong hash, and send it to some peers."""
         if self._denies:
             wrong = content_id(self.rng.randbytes(8))
             other = dataclasses.replace(said, announced_at_ms=said.announced_at_ms + 1, set_hash=wrong)
@@ -160,7 +163,7 @@ class Liar:
             self._whisper(topic, encode(sign(other, signer(self.name))))
 
     def accuse(self, vote: Vote) -> None:
-        """Signs the opposite of an honest vote in the name of who cast it, and lets some hear that as evidence."""
+        """Sometimes forge a vote that conflicts with an honest one, and send the pair to some peers as evidence."""
         if not self._denies or self.rng.random() > 0.05:
             return
         wrong = None if vote.block_hash is not None else content_id(self.rng.randbytes(8))
@@ -181,7 +184,7 @@ class Liar:
             if not self._denies or self.rng.random() < 0.5:
                 return answer
             self.world.reach("false set")
-            return self.rng.choice((b"", self._damaged(answer)))  # nothing means: the same as yours
+            return self.rng.choice((b"", self._damaged(answer)))  # an empty response means that the sets are equal
 
         return serve
 

@@ -1,7 +1,10 @@
-"""An event loop on virtual time: what is scheduled belongs to a process, which may pause, end, and have its own clocks.
+"""An asyncio event loop on virtual time that runs several simulated processes.
 
-Work for threads is done at one moment of virtual time on the loop itself, some time after it was handed in and some
-time before its result is told, so that everything that runs beside it in production comes before, between or after.
+Every callback belongs to a process, which has its own clocks and can be paused or killed.
+
+Work for threads runs on the loop itself, at a single instant of virtual time. There is a random delay before the work
+and another before its result is delivered. Code that runs concurrently in production can therefore run before the work,
+between the work and its result, or afterwards.
 """
 
 from __future__ import annotations
@@ -18,14 +21,14 @@ from tests.unit.node.storage.faults import PowerCut
 from tests.unit.virtual import VirtualLoop
 
 EPOCH_MS = 1_700_000_000_000
-"""The time of day at which all worlds begin."""
+"""The base of every simulated wall clock, in Unix milliseconds."""
 WORK_SECONDS = (0.0, 0.0002, 0.004)
-"""The least, the usual and the most time that work in a thread takes to begin, and its result to be heard of."""
+"""The minimum, the usual maximum and the rare maximum of the delays before thread work and before its result."""
 RARELY = 0.1
 
 
 class Process:
-    """One life of a node: what it has scheduled happens while it lives, later if it is paused, and never after it."""
+    """One run of a node's process. Its callbacks are deferred while it is paused, and do not run after it has ended."""
 
     def __init__(self, loop: SimulatedLoop, name: str, *, rate: float = 1.0, skew_ms: int = 0):
         self.loop = loop
@@ -42,32 +45,32 @@ class Process:
         self.context.run(PROCESS.set, self)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Starts a task of this process, whoever calls."""
+        """Start a task that belongs to this process, regardless of the calling context."""
         return self.loop.create_task(work, context=self.context)
 
     def pause(self) -> None:
-        """Lets nothing happen any more, as SIGSTOP does."""
+        """Suspend the process, as SIGSTOP does."""
         self._paused = True
 
     def resume(self) -> None:
-        """Lets happen, in order, what was due meanwhile."""
+        """Resume the process, and run the deferred callbacks in order."""
         self._paused = False
         kept, self._kept = self._kept, []
         self.loop.take_up(kept)
 
     def end(self) -> None:
-        """Lets nothing happen ever again; what was under way stays as it is and is not cleaned up."""
+        """Kill the process. Its tasks are abandoned without running any cleanup."""
         self.alive = False
 
     def clean_up(self) -> None:
-        """Lets what is left of an ended process be cancelled, once nothing that it does counts any more."""
+        """Cancel the remaining tasks and let them unwind. Call this only when the run is over."""
         self.alive, self._paused = True, False
         for task in self.tasks:
             task.cancel()
         self.resume()
 
     def admits(self, handle: asyncio.Handle) -> bool:
-        """True when the callback may run now; otherwise it is kept."""
+        """Return whether the callback may run now. If not, defer it."""
         if self.alive and not self._paused:
             return True
         self._kept.append(handle)
@@ -78,7 +81,7 @@ PROCESS: contextvars.ContextVar[Process | None] = contextvars.ContextVar("proces
 
 
 class _Handle(asyncio.Handle):
-    """A callback that runs if the process that it belongs to may."""
+    """A callback that runs only while its process is alive and not paused."""
 
     _context: contextvars.Context
 
@@ -89,7 +92,7 @@ class _Handle(asyncio.Handle):
 
 
 class _TimerHandle(asyncio.TimerHandle):
-    """The same at a time."""
+    """A timer that runs only while its process is alive and not paused."""
 
     _context: contextvars.Context
     _scheduled: bool
@@ -101,7 +104,7 @@ class _TimerHandle(asyncio.TimerHandle):
 
 
 class SimulatedTask(asyncio.Task[Any]):
-    """A task whose place in a set follows from when it was made, not from where it is in memory."""
+    """A task that is hashed by its creation order instead of its address, so that sets of tasks are deterministic."""
 
     def __init__(self, *arguments: Any, number: int, process: Process | None, **options: Any):
         self._number = number
@@ -116,7 +119,7 @@ class SimulatedTask(asyncio.Task[Any]):
 
 
 class SimulatedLoop(VirtualLoop):
-    """Runs processes in one thread; everything that could be otherwise is drawn from the random numbers."""
+    """Runs simulated processes in one thread. All timing variation comes from the seeded random generator."""
 
     turn_seconds = 0.0
     arrival_seconds = 0.0  # it has no sockets
@@ -133,12 +136,12 @@ class SimulatedLoop(VirtualLoop):
         self.set_task_factory(self._make_task)
 
     def time(self) -> float:
-        """The monotonic clock of the process that asks."""
+        """Return the calling process's monotonic time, which includes its clock drift."""
         process = PROCESS.get()
         return self.now if process is None else self.began + (self.now - self.began) * process.rate
 
     def time_ns(self) -> int:
-        """The time of day of the machine that asks."""
+        """Return the calling process's wall-clock time, which includes its skew."""
         process = PROCESS.get()
         skew = 0 if process is None else process.skew_ms
         return (EPOCH_MS + skew) * 1_000_000 + int(self.time() * 1e9)
@@ -148,7 +151,7 @@ class SimulatedLoop(VirtualLoop):
     ) -> asyncio.TimerHandle:
         owner = PROCESS.get() if context is None else context.get(PROCESS)
         asker = PROCESS.get()
-        # The asker means a time by its own clock; that of the owner decides how long it lasts.
+        # ``when`` is a time on the caller's clock, but the owner's clock rate determines how long the delay lasts.
         delay = when - self.time()
         rate = 1.0 if owner is None or asker is None else owner.rate
         timer = _TimerHandle(self.now + delay / rate, callback, args, self, context)
@@ -157,7 +160,7 @@ class SimulatedLoop(VirtualLoop):
         return timer
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """Does the work on the loop, a while after this call, and tells its result a while later."""
+        """Run ``func`` on the loop after a random delay, and deliver its result after another."""
         future: asyncio.Future[Any] = self.create_future()
         process = PROCESS.get()
 
@@ -171,7 +174,7 @@ class SimulatedLoop(VirtualLoop):
                 if process is not None:
                     process.on_power_cut()
                 return
-            except Exception as error:  # noqa: BLE001 - told to whoever waits for the work
+            except Exception as error:  # noqa: BLE001 - delivered through the future
                 failure = error
             self.call_later(self._while(process), settle, result, failure)
 
@@ -187,7 +190,7 @@ class SimulatedLoop(VirtualLoop):
         return future
 
     def take_up(self, handles: list[asyncio.Handle]) -> None:
-        """Lets callbacks run that were kept."""
+        """Schedule callbacks that were deferred while their process was paused."""
         self._ready.extend(handle for handle in handles if not handle.cancelled())
 
     def _while(self, process: Process | None) -> float:
@@ -202,7 +205,7 @@ class SimulatedLoop(VirtualLoop):
         return handle
 
     def _write_to_self(self) -> None:
-        """Nothing waits in a real selector."""
+        """Do nothing, because there is no real selector to wake up."""
 
     def _make_task(self, _loop: Any, work: Any, **options: Any) -> asyncio.Task[Any]:
         self._tasks_made += 1

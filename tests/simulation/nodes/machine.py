@@ -1,4 +1,4 @@
-"""A machine that runs a node: it starts, crashes, loses power, pauses, and is stopped; what survives is on its disk."""
+"""A simulated machine that runs one node. It can crash, lose power and stop, and only its disk survives."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ COUNTED_METRICS = ("actions_deferred", "block_previews")
 
 
 class SimulatedNode(Node):
-    """A node in all but its HTTP server, which nobody could reach in virtual time; it often looks on the DHT."""
+    """A production node without its HTTP server, which is unusable in virtual time. It polls the DHT more often."""
 
     async def _listen(self, _server: web.AppRunner) -> None:
         self.http_port = 1
@@ -51,7 +51,7 @@ class SimulatedNode(Node):
 
 
 class MountedDisk(CrashDisk):
-    """A disk that tells when its power is cut, and whose files are found below another folder in every life."""
+    """A CrashDisk that reports power cuts and can move to a new directory for each start of the node."""
 
     on_cut: Callable[[], None] = staticmethod(lambda: None)
 
@@ -63,11 +63,11 @@ class MountedDisk(CrashDisk):
             raise
 
     def calm(self) -> None:
-        """Forgets that the power was to be cut."""
+        """Cancel a scheduled power cut."""
         self._power_at = None
 
     def mount(self, root: Path) -> None:
-        """Moves everything below another folder."""
+        """Rebase all tracked paths onto a new root directory."""
         old, self.root = self.root, root
         self.synced = {root / path.name: size for path, size in self.synced.items() if path.parent == old}
 
@@ -83,7 +83,10 @@ class MountedDisk(CrashDisk):
 
 
 class Machine:
-    """Where one node of a world lives; ``height`` is what it has told somebody that it has."""
+    """The host of one node. Each start of the node is a "life" with its own copy of the data directory.
+
+    ``height`` is the last height that the node has reported as committed.
+    """
 
     def __init__(self, world: World, name: str):
         self.world = world
@@ -93,10 +96,10 @@ class Machine:
         self.skew_ms = 0
         self.life = 0
         self.losses = 0
-        """How often it has lost what it held in memory, other than by a clean stop."""
+        """How often the node has lost its memory other than by a clean stop."""
         self.height = 0
         self.excused = ""
-        """Why the node may end by itself now: what was done to its disk."""
+        """The injected disk fault that currently allows the node to exit, or "" if there is none."""
         self.revoked: set[str] = set()
         self.lives: list[Process] = []
         self.process: Process | None = None
@@ -109,11 +112,11 @@ class Machine:
 
     @property
     def runs(self) -> bool:
-        """True while the node runs, paused or not."""
+        """Whether the node's process exists, paused or not."""
         return self.process is not None
 
     def start(self) -> None:
-        """Begins a new life on what the disk has kept."""
+        """Start the node on the current contents of the disk."""
         self.life += 1
         before, self._folder = self._folder, self._folder.with_name(f"life-{self.life}")
         shutil.copytree(before, self._folder)
@@ -125,21 +128,21 @@ class Machine:
             process.context.run(self._boot, process)
         except PowerCut:
             self.world.note(self.name, "dies", "while it starts")
-            self._forget(power=True)  # the power may have gone just before
+            self._forget(power=True)  # the power cut may not have been handled yet
 
     def set_clock(self, skew_ms: int) -> None:
-        """Sets the time of day of the machine so far ahead, whether its node runs or not."""
+        """Set the skew of the machine's wall clock, whether or not its node is running."""
         self.skew_ms = skew_ms
         if self.process is not None:
             self.process.skew_ms = skew_ms
 
     def start_again(self) -> None:
-        """Begins a new life if the node does not run."""
+        """Start the node unless it is running."""
         if not self.runs:
             self.start()
 
     def crash(self, *, power: bool) -> None:
-        """Ends the process at once; with the power goes what the disk has not been told to keep."""
+        """Kill the process. With ``power``, the disk also loses unsynced writes."""
         if self.process is None:
             return
         self.world.note(self.name, "crashes", "without power" if power else "")
@@ -151,11 +154,11 @@ class Machine:
             self.disk.kill()
 
     def cut_power_in(self, operations: int) -> None:
-        """Cuts the power within one of the next operations of the disk."""
+        """Cut the power at the end of the n-th disk operation from now."""
         self.disk.cut_power_in(operations)
 
     async def stop(self) -> None:
-        """Stops the node as SIGTERM does, and waits for its end."""
+        """Stop the node as SIGTERM does, and fail the run unless it exits within STOP_SECONDS."""
         task, node, process = self._task, self.node, self.process
         if task is None or node is None or process is None:
             return
@@ -166,18 +169,22 @@ class Machine:
             self.world.fail("STOP", f"{self.name} has not ended {STOP_SECONDS:g} s after it was told to stop")
 
     async def ask(self, work: Callable[[SimulatedNode], Coroutine[Any, Any, T]], *, seconds: float) -> T:
-        """Has the node do something for a client; raises what it raises, and NotAvailable when it does not answer."""
+        """Run ``work`` in the node's process and return its result.
+
+        Raise NotAvailable if the node is down or does not respond in time. Exceptions from ``work`` propagate.
+        """
         if self.process is None or self.node is None:
             raise NotAvailable(f"{self.name} is down")
         task: asyncio.Task[T] = self.process.spawn(work(self.node))
-        task.add_done_callback(lambda done: done.cancelled() or done.exception())  # also if nobody waits any more
+        # retrieve the exception even after a timeout
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
         done, _ = await asyncio.wait({task}, timeout=seconds)
         if not done or task.cancelled():
             raise NotAvailable(f"{self.name} does not answer")
         return task.result()
 
     def wipe(self) -> None:
-        """Begins again with an empty disk, as a pod whose volume was deleted."""
+        """Restart the node with an empty disk, like a pod whose volume was deleted."""
         self.world.note(self.name, "wiped", "")
         self.crash(power=False)
         self.height, self.revoked = 0, set()
@@ -187,7 +194,7 @@ class Machine:
         self.start()
 
     def clean_up(self) -> None:
-        """Ends all lives, now that nothing of them counts any more."""
+        """Cancel the tasks of all the node's lives, once the run is over."""
         self._forget()
         for life in self.lives:
             life.clean_up()
@@ -229,7 +236,7 @@ class Machine:
         self.world.committed(self, bundle)
 
     def _ended(self, process: Process, task: asyncio.Task[None]) -> None:
-        """Notes the end of a process that was stopped, or that ended by itself, for which there must be a reason."""
+        """Handle the exit of the node. An exception fails the run unless an injected fault explains it."""
         error = None if task.cancelled() else task.exception()
         if self.process is process:
             self._forget()
@@ -248,7 +255,7 @@ class Machine:
         self.world.note(self.name, "crashes", "within an operation of the disk")
         self.losses += 1
         self._forget(power=True)
-        # When what runs now is over: it is in the middle of an operation.
+        # The disk is in the middle of an operation, so crash it only after the current callback.
         self.world.later(0.0, self._power_is_gone)
 
     def _power_is_gone(self) -> None:
@@ -257,6 +264,7 @@ class Machine:
             self.world.reach("unsynced writes lost")
 
     def _forget(self, *, power: bool = False) -> None:
+        """End the process and disconnect it. With ``power``, its peers are not notified."""
         for metric in COUNTED_METRICS:
             if self.node is not None and self.node.metrics.total(f"agentworld_{metric}_total"):
                 self.world.reach(metric.replace("_", " "))

@@ -1,6 +1,6 @@
-"""People who bring a module into force and upgrade it again and again, by proposals on the ledger.
+"""Simulated module governance: activate a module, then upgrade it repeatedly through proposals on the ledger.
 
-The module's code runs in a stand-in for the sandbox, whose programs are Python functions; all around it is production.
+The module runs in a fake sandbox whose programs are Python functions. Everything around it is production code.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 MODULE = "counter"
 SUBSCRIPTIONS = [{"event_kinds": ["agent.moved", "step.beat"]}]
-"""It hears of moves when they are done: a module that fails before would refuse them."""
+"""The module subscribes to completed moves. If it ran before a move, its failures would reject the move."""
 VERSIONS = 50
 
 
 def code_of(version: int) -> bytes:
-    """Returns the bytes that stand for a version of the module."""
+    """Return the placeholder bytes for a version of the module."""
     return f"{MODULE} {version}".encode()
 
 
 def count(version: int, given: dict[str, Any]) -> dict[str, bytes]:
-    """Counts moves and beats in steps of the version's number; every third version fails on odd counts."""
+    """Add the version number to the counter. Every third version traps if the counter is odd."""
     before = cbor2.loads(given["state"]) if given["state"] else 0
     if version % 3 == 0 and before % 2:
         raise CallFailed("trap", "does not like odd numbers")
@@ -42,7 +42,7 @@ def count(version: int, given: dict[str, Any]) -> dict[str, bytes]:
 
 
 def sandbox() -> FakeSandbox:
-    """Returns what runs all versions of the module in one process."""
+    """Return a fake sandbox that can run all versions of the module."""
     made = FakeSandbox()
     for version in range(1, VERSIONS + 1):
         made.add(code_of(version), functools.partial(count, version))
@@ -50,14 +50,14 @@ def sandbox() -> FakeSandbox:
 
 
 class ModuleGovernance:
-    """An author and an approver; each of their actions comes when the one before is committed."""
+    """A module author and an approver. Each of their actions waits for the commit of the previous one."""
 
     def __init__(self, world: World):
         self.world = world
         self._author, self._approver = (Client(world, name, key="gov") for name in (AUTHOR, APPROVER))
 
     async def run(self) -> None:
-        """Brings one version after the other into force until the chaos is over."""
+        """Activate one version after another until the chaos phase ends."""
         for person in (self._author, self._approver):
             await person.act("agent.register", {"position": [0, 0]})
         for version in range(1, VERSIONS + 1):
@@ -82,7 +82,7 @@ class ModuleGovernance:
         self.world.reach("module upgraded" if version > 1 else "module in force")
 
     async def _manifest_in_force(self) -> str:
-        """Returns the hash of the world's manifest, from a node that has all that these people were told."""
+        """Return the hash of the world's manifest, from a node that has every acknowledged block."""
         told = max(self.world.acknowledged.values())
         while True:
             for machine in self.world.machines.values():

@@ -1,4 +1,4 @@
-"""The network between simulated processes: delays, losses, cuts in one direction, and who hears what is published."""
+"""The network between simulated processes, with delays, losses, one-way cuts and hooks for the oracles."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.simulation.nodes.loop import Process, SimulatedLoop
 
 @dataclass(frozen=True)
 class NetworkConditions:
-    """What befalls messages when nothing is cut: the share that is lost, that is late, and seconds."""
+    """The behavior of working links. ``loss`` and ``late`` are probabilities; the other fields are seconds."""
 
     loss: float = 0.0
     late: float = 0.0
@@ -26,13 +26,13 @@ CALM = NetworkConditions()
 
 
 class SimulatedHub(MemoryHub):
-    """Joins the networks of processes; what arrives at a process happens in it, whoever sent it."""
+    """Connects the networks of all processes. A delivery runs in the context of the receiving process."""
 
     def __init__(self, loop: SimulatedLoop, rng: random.Random, *, dht: random.Random):
         super().__init__()
         self.dht = dht
         self.conditions = CALM
-        self.silent: set[tuple[str, str]] = set()  # (from, to): directions in which nothing arrives
+        self.silent: set[tuple[str, str]] = set()  # (source, target) pairs whose messages are dropped
         self.on_publish: Callable[[str, str, bytes], None] = lambda _peer, _topic, _payload: None
         self.on_request: Callable[[str, bytes], None] = lambda _protocol, _payload: None
         self._loop = loop
@@ -40,13 +40,13 @@ class SimulatedHub(MemoryHub):
         self._processes: dict[MemoryNetwork, Process] = {}
 
     def network_of(self, peer_id: str, process: Process) -> SimulatedNetwork:
-        """Makes the network of a process."""
+        """Create the network of a process."""
         network = SimulatedNetwork(self, peer_id, limits=Limits())
         self._processes[network] = process
         return network
 
     def unplug(self, network: MemoryNetwork) -> None:
-        """Removes a network whose machine is without power: nobody is told, requests to it are left to time out."""
+        """Remove the network of a machine that has lost power. Peers are not notified, so their requests time out."""
         self._networks.pop(network.peer_id, None)
 
     def carry(self, source: MemoryNetwork, target: MemoryNetwork, deliver: Callable[[], None]) -> None:
@@ -62,17 +62,17 @@ class SimulatedHub(MemoryHub):
         self._loop.call_later(delay, arrive, context=process.context)
 
     def loses(self, source: MemoryNetwork, target: MemoryNetwork, rng: random.Random) -> bool:
-        """True when a message does not arrive."""
+        """Decide whether a message from ``source`` to ``target`` is lost."""
         return rng.random() < self.conditions.loss or (source.peer_id, target.peer_id) in self.silent
 
     def delay(self, rng: random.Random) -> float:
-        """Returns after how many seconds a message arrives."""
+        """Draw a message's latency in seconds."""
         delay = rng.uniform(*self.conditions.latency)
         return rng.uniform(delay, self.conditions.latest) if rng.random() < self.conditions.late else delay
 
 
 class SimulatedDiscovery(MemoryDiscovery):
-    """DHT that takes as long as a message, and on which only some of the peers answer."""
+    """A DHT whose operations have the latency of a message, and on which only some peers respond."""
 
     def __init__(self, network: SimulatedNetwork, hub: SimulatedHub):
         super().__init__(network)
@@ -92,14 +92,14 @@ class SimulatedDiscovery(MemoryDiscovery):
 
 
 class SimulatedNetwork(MemoryNetwork):
-    """A network of which the world is told what it publishes, and through which a liar can say more."""
+    """A node's network that reports its traffic to the hub's hooks, and lets a liar send to selected peers."""
 
     def __init__(self, hub: SimulatedHub, peer_id: str, *, limits: Limits):
         super().__init__(hub, peer_id, limits=limits)
         self.discovery = SimulatedDiscovery(self, hub)
 
     def reachable(self) -> list[MemoryNetwork]:
-        """Those whom a question about the DHT reaches, and whose answers arrive."""
+        """Return this network and the peers for which neither a DHT query nor its response is lost."""
         hub: SimulatedHub = self._hub  # type: ignore[assignment]
         own, *others = super().reachable()
         asked = [one for one in others if not hub.loses(self, one, hub.dht)]
@@ -114,7 +114,7 @@ class SimulatedNetwork(MemoryNetwork):
         return await super().request(peer_id, protocol, payload, timeout=timeout)
 
     def whisper(self, topic: str, payload: bytes, *, to: Callable[[str], bool]) -> None:
-        """Says something to some of the peers only."""
+        """Publish a message only to the peers that ``to`` accepts."""
         for peer in self._hub.peers_of(self):
             if to(peer.peer_id):
                 self._hub.carry(self, peer, lambda peer=peer: peer.receive(topic, self.peer_id, payload))  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""What must be true of a world of whole nodes: while it runs, and when all has been healed."""
+"""The invariants of the whole-node simulator, checked during the run and after all faults are healed."""
 
 from __future__ import annotations
 
@@ -58,14 +58,14 @@ ORACLES = {
     "TRACEBACK": "no node logs an unexpected exception",
     "ERROR": "no task ends by an exception that is never retrieved",
 }
-"""What is watched; violations carry these names."""
+"""The invariants by name, with their descriptions for ``--help``. A violation carries one of these names."""
 HISTORY_SECONDS = 300.0
 SPREAD_SECONDS = 60.0
-"""After so much every node must have every revocation and every proof that one of them has."""
+"""Within this time, every revocation and all evidence must spread to all nodes."""
 
 
 class Ballots:
-    """Every vote that was sent: an honest validator votes once in a place, whatever befalls it."""
+    """Checks every published vote and proposal: an honest validator signs only one per slot, under any fault."""
 
     def __init__(self, world: World):
         self._world = world
@@ -73,7 +73,7 @@ class Ballots:
         self._cast: dict[tuple[str, int, int, int, int], str | None] = {}
 
     def cast(self, peer_id: str, topic: str, payload: bytes) -> None:
-        """Takes note of a vote that a peer has sent or passed on."""
+        """Check a vote that a peer has published or forwarded, and let the liars react to it."""
         vote = decode(Vote, payload)
         liar = self._world.liars.get(vote.validator_id)
         if liar is not None:
@@ -88,7 +88,7 @@ class Ballots:
             self._world.fail("SIGN", f"{vote.validator_id} voted for {before} and for {vote.block_hash} at {place[1:]}")
 
     def propose(self, proposal: Proposal) -> None:
-        """Takes note of a proposal: the first attempts of a term are for whom the lease was granted in it."""
+        """Check a proposal. Only the node that was granted a term's lease may propose its first attempts."""
         who, term = proposal.proposer_id, proposal.term
         is_for_the_holder = proposal.attempt < SEQUENCER_ATTEMPTS and not self._world.scenario.leaseless
         if is_for_the_holder and (term, who) not in self._world.lease.granted:
@@ -100,11 +100,11 @@ class Ballots:
 
 
 async def judge(world: World) -> None:
-    """Judges a world that is healed and in step; raises Violation."""
+    """Run the final checks on a healed world. Raise Violation if one fails."""
     await _spread(world)
     await world.alerts.judge()
     await whole(world)
-    await world.in_step()  # from here on nothing happens beside it, and no beat makes another block
+    await world.in_step()  # the remaining checks do not yield, so no beat can add a block
     for machine in world.machines.values():
         _check_ledger(world, machine)
     _check_replay(world)
@@ -112,7 +112,7 @@ async def judge(world: World) -> None:
 
 
 async def whole(world: World) -> None:
-    """Waits until every node that stores the history has fetched what was before its start at a snapshot."""
+    """Wait until every node that keeps the full history has backfilled the blocks before its snapshot."""
     deadline = world.loop.now + HISTORY_SECONDS
     for machine in world.machines.values():
         if machine.node is not None and not machine.node.ledger.retention.keeps_history:
@@ -126,7 +126,7 @@ async def whole(world: World) -> None:
 
 
 async def _spread(world: World) -> None:
-    """Waits until what one node knows of revocations and evidence is known to all."""
+    """Wait until all nodes have the same revocations and evidence, then check that these are correct."""
     deadline = world.loop.now + SPREAD_SECONDS
     while True:
         ledgers = [machine.node.ledger for machine in world.machines.values() if machine.node is not None]
@@ -150,7 +150,7 @@ async def _spread(world: World) -> None:
 
 
 async def _told(world: World) -> None:
-    """Waits until every member says that it has compared all others, and that they agree."""
+    """Wait until every node reports that its revocations are in sync with those of all other members."""
     deadline = world.loop.now + SPREAD_SECONDS
     while True:
         doubts = []
@@ -159,7 +159,7 @@ async def _told(world: World) -> None:
                 doubts.append(f"{machine.name} is down")
                 continue
             ledger = machine.node.ledger
-            # Who has no key left that counts can say nothing.
+            # A member without a valid key cannot sign a checkpoint.
             members = {
                 member.member_id
                 for member in ledger.chain.directories[-1].directory.members
@@ -175,7 +175,7 @@ async def _told(world: World) -> None:
 
 
 def _check_ledger(world: World, machine: Machine) -> None:
-    """Checks one node's answers: the same blocks with a quorum for each, and every action where its client was told."""
+    """Check that a node has the agreed blocks with valid certificates, and each action at its acknowledged height."""
     assert machine.node is not None
     ledger = machine.node.ledger
     wanted = machine.node.sync.network_height
@@ -200,7 +200,7 @@ def _check_ledger(world: World, machine: Machine) -> None:
 
 
 def _check_replay(world: World) -> None:
-    """Executes everything from genesis: the same state, and every action executed once."""
+    """Replay the chain from the genesis. Check the state root, and that actions ran once and in nonce order."""
     (machine, *_) = world.machines.values()
     assert machine.node is not None
     ledger = machine.node.ledger
@@ -234,7 +234,7 @@ def _check_replay(world: World) -> None:
 
 
 async def _check_after_power_cut(world: World) -> None:
-    """Takes the power from all at once: everything that was committed is on every disk."""
+    """Cut the power of each machine in turn, and check that it recovers its committed state and evidence."""
     roots = {}
     for machine in world.machines.values():
         assert machine.node is not None

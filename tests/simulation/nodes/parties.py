@@ -1,7 +1,7 @@
-"""A world that five parties share: each has a home with keys of its own, which reaches its own nodes alone.
+"""A world shared by five parties. Each has a control plane with its own keys, which reaches only its own nodes.
 
-Homes run the production driver of membership. While the chaos lasts, people edit their own manifests, admit the last
-party, remove another one, and one of them signs what nobody else does.
+The control planes run the production membership reconciler. During the chaos phase, administrators edit their
+manifests, admit the last party and remove one party. One party also signs changes that no other party agrees to.
 """
 
 from __future__ import annotations
@@ -50,23 +50,23 @@ if TYPE_CHECKING:
 
 ANSWER_SECONDS = 2.0
 PROGRESS_SECONDS = 90.0
-"""After healing, another epoch must come within so much, as long as anything is not done."""
+"""After healing, another epoch must be committed within this time while any request is unfinished."""
 MOST_EPOCHS = 100
 
 
 def validators_of(shares: tuple[int, ...]) -> dict[str, list[str]]:
-    """Returns the validators of the parties a, b, c and so on, which run so many."""
+    """Return the validator names of the parties a, b, c and so on. ``shares`` gives each party's count."""
     return {name: [f"{name}-{n}" for n in range(count)] for name, count in zip("abcdefgh", shares, strict=False)}
 
 
 async def _until(look: Callable[[], Any]) -> Any:
-    while not (found := look()):  # noqa: ASYNC110 - as people look now and then
+    while not (found := look()):  # noqa: ASYNC110 - polls, as an administrator would
         await asyncio.sleep(0.5)
     return found
 
 
 class NodeClient:
-    """What a home asks of a node, without HTTP."""
+    """The client through which a control plane calls a node, without HTTP."""
 
     def __init__(self, machine: Machine):
         self._machine = machine
@@ -109,7 +109,7 @@ class NodeClient:
 
 
 class Party(MemoryBackend):
-    """One home (``home.Home``) with its manifests; it is killed now and then, in the middle of a pass."""
+    """One party's control plane and manifests. It is occasionally killed in the middle of a reconcile."""
 
     def __init__(self, world: World, name: str, validators: list[str]):
         super().__init__(None)
@@ -126,7 +126,7 @@ class Party(MemoryBackend):
         self.card = build_card(self, self.topology, {node: identity(node) for node in validators})
 
     def apply(self) -> None:
-        """Takes up the manifests as they are wanted now."""
+        """Rebuild the manifests and the topology from ``wanted``."""
         size = {"validators": {"replicas": len(self.validators)}, "gateway": {"replicas": 0}}
         manifests = [resource("World", self.name, worldId=WORLD, join={}, **size)]
         for key, spec in self.wanted.items():
@@ -137,7 +137,7 @@ class Party(MemoryBackend):
         self.topology = declared(*manifests).topology()
 
     async def run(self) -> None:
-        """Takes a pass about once a second, until it is cancelled."""
+        """Reconcile about once a second until cancelled."""
         while True:
             if not self.world.calm and self.rng.random() < 0.1:
                 self.killed_at = self.writes + self.rng.choice((1, 1.5, 2, 2.5))
@@ -196,11 +196,11 @@ class Party(MemoryBackend):
         return self._clients[node]
 
     def key_ids(self) -> set[str]:
-        """Returns the ids of all keys that this home has made."""
+        """Return the ids of all keys that this party has created."""
         return {entry.key_id for key in self.wanted for entry in self.ring(key).generations}
 
     def undone(self, directory: Directory, revoked: Collection[str]) -> list[str]:
-        """Returns the keys that are not yet what the manifests ask for, in a directory and at the nodes."""
+        """Return the names of the keys whose requested rotation or revocation is not complete yet."""
         listed = {member.member_id: [key.key_id for key in member.keys] for member in directory.members}
         governance = [governance_of(member) for member in members_by_party(directory)[self.name]][:1]
         return [
@@ -214,14 +214,14 @@ class Party(MemoryBackend):
 
 
 class Parties:
-    """The homes of a shared world and their people, in the place of the governance of a world of one home."""
+    """The control planes and administrators of a shared world. It replaces ``Governance`` in shared scenarios."""
 
     def __init__(self, world: World):
         self.world = world
         self.rng = world.rng("parties")
         self.homes = [Party(world, *item) for item in validators_of(world.scenario.shares).items()]
         self.revoked: set[str] = set()
-        self._agreed: defaultdict[frozenset[str], set[str]] = defaultdict(set)  # by members, whose people want them
+        self._agreed: defaultdict[frozenset[str], set[str]] = defaultdict(set)  # member set -> parties that signed it
         self._tasks: list[asyncio.Task[None]] = []
         self._step, self._leaving = "admit", self.rng.choice(self.homes).name
         self._found(self.homes[:-1])
@@ -233,13 +233,13 @@ class Parties:
             founders[0].topology.world, cards, threshold=None, created_at_ms=unix_ms(), modules=()
         )
         draft = Draft(document=dataclasses.replace(made, parameters=material.genesis.parameters))
-        for home in founders * 2:  # its directory first
+        for home in founders * 2:  # the first round signs the directory, the second the genesis
             draft = draft.signed(*governance_signers(home, home.topology))
         material.genesis = draft.document
         material.genesis_file.write_bytes(encode(material.genesis))
 
     async def run(self) -> None:
-        """Starts homes and people, and edits manifests until the chaos is over."""
+        """Start the control planes and administrators, and edit manifests until the chaos phase ends."""
         for work in (*(home.run() for home in self.homes), self._decide(), self._act_alone()):
             self._tasks.append(asyncio.create_task(work))
         while not self.world.calm:
@@ -248,11 +248,12 @@ class Parties:
                 self._edit(home, self.rng.choice(list(home.wanted)))
 
     def _edit(self, home: Party, key: str) -> None:
-        """Has a party rotate one of its keys, or revoke one that it has or had."""
+        """Have a party rotate one of its keys, or revoke a current or previous generation of it."""
         spec, key_id = home.wanted[key], self.rng.choice(home.ring(key).generations).key_id
         if key not in home.validators and home.name not in members_by_party(self.latest):
-            return  # it would have to send a new card
-        # Of a key that no epoch has had, nobody knows whose it is; and for a party that has left, nobody asks again.
+            return  # a party that is not a member would have to send a new card
+        # Two revocations would need manual signatures, so rotate instead. A key that was never in a directory has no
+        # known owner, and a party that has left does not resend its requests.
         is_for_people = key_id not in home.seen.history.owners or home.name == self._leaving
         if self.rng.random() < 0.6 or {"keyId": key_id} in spec["revoked"] or is_for_people:
             spec["generation"] += 1
@@ -263,7 +264,7 @@ class Parties:
         home.apply()
 
     async def _decide(self) -> None:
-        """Admits the last party and then removes any, each by a document that is prepared and signed once."""
+        """Admit the last party, then remove a random one. Each document is prepared and signed only once."""
         card, leaving = self.homes[-1].card, self._leaving
 
         def admit(current: Directory) -> DirectoryChanges:
@@ -286,7 +287,10 @@ class Parties:
         self._step = ""
 
     async def _act_alone(self) -> None:
-        """Has one party sign that another leaves, and that a key of its own is another's. Nobody else signs."""
+        """Have one party alone sign another's removal, and then a takeover of its validator's key.
+
+        Neither may succeed.
+        """
         home, other = self.rng.sample(self.homes[:-1], 2)
         key = key_entry(signer(f"{home.name} alone").public_key, 9)
         for change in (
@@ -295,7 +299,7 @@ class Parties:
         ):
             await asyncio.sleep(self.rng.uniform(0, 6))
             draft = await self._prepare(home, change)
-            with contextlib.suppress(AgentWorldError):  # its node is down, or an epoch ahead
+            with contextlib.suppress(AgentWorldError):  # its node is down or an epoch ahead
                 await home.client(home.validators[0]).offer_draft(draft.document)
 
     async def _prepare(self, home: Party, change: Callable[[Directory], DirectoryChanges]) -> Draft:
@@ -310,7 +314,7 @@ class Parties:
         return next((draft for draft in drafts if draft.document.reason == reason), None)
 
     def _sign(self, home: Party, draft: Draft) -> Draft:
-        """Does what ``agentworld governance sign`` does."""
+        """Sign a draft with a party's governance keys, as ``agentworld governance sign`` does."""
         signers = [made for made in governance_signers(home, home.topology) if draft.may_sign(made.key_id)]
         draft = functools.reduce(Draft.signed, signers, draft)
         home.files[draft.file_name] = draft.encode()
@@ -319,7 +323,7 @@ class Parties:
         return draft
 
     def committed(self, directory: Directory) -> None:
-        """Judges an epoch that a block has carried."""
+        """Check a committed membership directory against the oracles PEOPLE and SEAT."""
         if directory.epoch <= self.latest.epoch:
             return
         before, self.latest = self.latest, directory
@@ -335,7 +339,7 @@ class Parties:
             self.world.reach("parties co-sign a rotation")
 
     async def settle(self) -> None:
-        """Waits until all is done that manifests and people have asked for, and stops the homes."""
+        """Wait until all requested changes are complete, then stop the control planes. Raise Violation on a stall."""
         epoch, deadline = 0, 0.0
         while undone := self._undone():
             if epoch < self.latest.epoch < MOST_EPOCHS:

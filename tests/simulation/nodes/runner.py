@@ -1,4 +1,4 @@
-"""Runs worlds of whole nodes by seed."""
+"""Run the whole-node world of one seed."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MEMORY = Path("/dev/shm")
 
 
 def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *, full: bool = False) -> Outcome:
-    """Runs one world in a folder of its own, which is removed; unless it is adjusted, every fourth is a shared one."""
+    """Run one world in a temporary directory. Without ``adjust``, every fourth seed is a shared world."""
     scenario = draw(random.Random(f"{seed}/scenario"))
     scenario = adjust(scenario) if adjust else shared(scenario) if seed % 4 == 3 else scenario
     loop = SimulatedLoop(random.Random(f"{seed}/loop"))
@@ -54,7 +54,7 @@ def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *,
 
 
 class Tracebacks(logging.Handler):
-    """Tells a world of every traceback that one of its nodes logs: an error that nobody has thought of."""
+    """A log handler that fails the run when a node logs an exception, which indicates an unexpected error."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -70,7 +70,7 @@ class Tracebacks(logging.Handler):
 
 @contextmanager
 def listening() -> Iterator[Tracebacks]:
-    """Listens to what is logged as an error, and keeps it and all else off the screen."""
+    """Route error logs to a ``Tracebacks`` handler, and suppress all other log output."""
     root, handler = logging.getLogger(), Tracebacks()
     before, level = root.handlers[:], root.level
     root.handlers[:] = [handler]

@@ -1,4 +1,4 @@
-"""What one seed turns on: some of the faults, each more or less often, network conditions, and what people want."""
+"""Scenarios of the whole-node simulator: each seed draws faults, network conditions and governance requests."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.network import CALM, NetworkConditions
 
 WISHES = ("transfer", "weight", "member", "rotate", "revoke", "fork")
-"""What governance may want while the chaos lasts."""
+"""The requests that governance may make during the chaos phase."""
 
 
 @dataclass(frozen=True)
 class Scenario:
-    """What goes wrong and what is wanted; weights say how often each kind is chosen against the others."""
+    """The settings of one run. The values of ``faults`` and ``wishes`` are relative weights for the random choice."""
 
     faults: dict[str, float] = field(default_factory=dict)
     wishes: dict[str, float] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class Scenario:
 
 
 def draw(rng: random.Random) -> Scenario:
-    """Draws a scenario."""
+    """Draw a random scenario."""
     conditions = NetworkConditions(
         loss=rng.choice((0.0, 0.02, 0.1, 0.2)),
         late=rng.choice((0.0, 0.02, 0.1)),
@@ -68,7 +68,7 @@ def draw(rng: random.Random) -> Scenario:
 
 
 def shared(drawn: Scenario) -> Scenario:
-    """Returns the same trouble for a world of five parties, which has no lease and nobody who governs it alone."""
+    """Adapt a scenario to a world shared by five parties, which has no lease and no single administrator."""
     faults = {kind: weight for kind, weight in drawn.faults.items() if not kind.startswith("lease")}
     shares = (2, 1, 1, 1, 1) if drawn.window else (1, 1, 1, 1, 1)
     return dataclasses.replace(

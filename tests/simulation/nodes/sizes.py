@@ -1,4 +1,4 @@
-"""Small sizes, so that short worlds have what takes long otherwise: checkpoints of their files, large proposals."""
+"""Lowered size thresholds, so that short runs also exercise database checkpoints and large-block code paths."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ RETAINED_SNAPSHOTS = 2
 
 
 def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool, busy: bool) -> None:
-    """Make checkpoints frequent. Optionally offer small proposals, and treat a world with any action as busy."""
+    """Make checkpoints frequent.
+
+    With ``offers``, small blocks are also sent as compact proposals. With ``busy``, a single action makes a world busy.
+    """
     patch.setattr(persistence, "CHECKPOINT_BYTES", CHECKPOINT_BYTES)
     if offers:
         patch.setattr(offer_exchange, "MAX_FULL_PROPOSAL_BYTES", LARGE_BYTES)

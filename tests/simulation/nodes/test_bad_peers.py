@@ -1,4 +1,4 @@
-"""What peers that stall, drip and lie cost a node that lost its disk, in virtual time."""
+"""How much stalling, slow and lying peers delay a node that has lost its disk, measured in virtual time."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.simulation.nodes.world import World
 HEIGHT = 16
 BLOCKS_PER_REQUEST = 2
 NEVER, JUST_IN_TIME = 1000.0, 9.0
-"""Seconds of virtual time until an answer; a request is given up after ten."""
+"""Response delays in virtual seconds. A request times out after ten."""
 Behaviour = Callable[[RequestHandler], RequestHandler]
 
 
@@ -59,7 +59,7 @@ def lies(honest: RequestHandler) -> RequestHandler:
 
 
 class Losing(World):
-    """A world in which a node loses its disk: it fetches all blocks again, and the blobs that they refer to."""
+    """A world in which the gateway loses its disk, and fetches all blocks and their blobs again."""
 
     behaviours: ClassVar[dict[str, Behaviour]]
     took: ClassVar[dict[str, float]]
@@ -95,7 +95,7 @@ async def fetch_blobs(node: Node, height: int) -> None:
 
 
 def seconds(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> dict[str, float]:
-    """How long it takes to fetch all blocks, and all blobs, while some peers behave like this."""
+    """Return the seconds needed to fetch all blocks and all blobs while the named peers misbehave."""
     monkeypatch.setattr(runner, "World", Losing)
     monkeypatch.setattr(block_sync, "BLOCKS_PER_REQUEST", BLOCKS_PER_REQUEST)
     monkeypatch.setattr(Losing, "behaviours", behaviours, raising=False)
@@ -111,5 +111,5 @@ def test_peers_that_stall_drip_and_lie_cost_a_node_their_patience_once(monkeypat
     among_bad_ones = seconds(monkeypatch, v0=stalls, v1=drips, v2=lies)
     assert clean.keys() == among_bad_ones.keys() == {"blocks", "blobs"}
     for what in clean:
-        # A single request that is waited for to the end would take nine seconds or more.
+        # Waiting for even one slow request to finish would take at least nine seconds.
         assert among_bad_ones[what] < clean[what] + 4, (what, clean, among_bad_ones)

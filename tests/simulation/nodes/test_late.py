@@ -1,4 +1,4 @@
-"""A gateway that was away for longer than anybody keeps blocks, and whose power goes while it begins again."""
+"""A gateway that was down for longer than its peers keep blocks loses power while it resyncs from a snapshot."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.simulation.nodes.world import World
 
 
 class Forgetting(World):
-    """A world in which all other nodes remove the blocks that the gateway lacks, again and again."""
+    """A world in which all other nodes repeatedly prune the blocks that the stopped gateway is missing."""
 
     cuts: ClassVar[Sequence[int]]
     crashes: ClassVar[int]

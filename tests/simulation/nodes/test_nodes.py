@@ -1,4 +1,4 @@
-"""Worlds of whole nodes under faults: safe all the time, in step soon after, and nothing that was promised is lost."""
+"""Whole nodes under random faults: safety holds, the nodes converge afterwards, and nothing acknowledged is lost."""
 
 from __future__ import annotations
 

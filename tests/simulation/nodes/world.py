@@ -1,4 +1,4 @@
-"""One simulated world of whole nodes: made from a seed, disturbed for a while, healed, and judged."""
+"""One simulated world of whole nodes: a chaos phase, followed by healing and the final checks."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material
 from tests.unit.node.storage.faults import PowerCut
 
 RECOVERY_SECONDS = 90.0
-"""After healing everything that was handed in must be committed by all within so much, and the next beat come."""
+"""After healing, the time limit for committing all submitted actions everywhere, and for the next beat."""
 BEAT_MS = 1_000
 
 
 class World:
-    """The nodes of one seed, what is done to them, and what has been found wrong."""
+    """The machines, clients, faults and oracle state of one seed."""
 
     def __init__(self, seed: int, scenario: Scenario, folder: Path, loop: SimulatedLoop, *, full: bool = False):
         self.seed = seed
@@ -61,9 +61,9 @@ class World:
         self.epochs: dict[int, tuple[str, int]] = {}
         self.acknowledged: dict[str, int] = {}
         self.promised: dict[str, tuple[Machine, int]] = {}
-        """Actions that a node has taken, and how often it had lost its memory by then."""
+        """By action id: the machine that accepted the action, and its ``losses`` count at that time."""
         self.ballots = Ballots(self)
-        # As many validators as it takes to tolerate the liars, who are the last of them.
+        # Create enough validators to tolerate the liars, which are the last ones in the list.
         validators = [f"v{number}" for number in range(max(4, 3 * scenario.liars + 1))]
         self.candidates = (f"v{len(validators)}",)
         if scenario.shares:
@@ -95,38 +95,38 @@ class World:
         ]
 
     def rng(self, purpose: str) -> random.Random:
-        """A stream of its own for every purpose, so that one more draw here changes nothing there."""
+        """Return an independent random stream, so that an extra draw for one purpose does not affect the others."""
         return random.Random(f"{self.seed}/{purpose}")
 
     def note(self, lane: str, kind: str, text: str, *, height: int = 0) -> None:
-        """Adds something that happened to the history."""
+        """Record an event in the history and the fingerprint."""
         now = int(self.loop.now * 1000)
-        text = text.replace(f"{self.folder}/", "")  # which has another name in every run
+        text = text.replace(f"{self.folder}/", "")  # the temporary directory differs between runs
         self._digest.update(f"{now} {lane} {kind} {text}\n".encode())
         self.history.add(Mark(now, lane, kind, text, height))
 
     @property
     def digest(self) -> str:
-        """A fingerprint of everything noted so far, and of how many callbacks it took."""
+        """A fingerprint of all recorded events, followed by the number of scheduled callbacks."""
         return f"{self._digest.hexdigest()[:32]}/{self.loop.events}"
 
     def reach(self, name: str) -> None:
-        """Counts that a rare state was reached."""
+        """Count that a rare state was reached, so that tests can check the simulator's coverage."""
         self.reached[name] += 1
 
     def fail(self, invariant: str, says: str) -> None:
-        """Notes the first thing that is wrong, which ends the run."""
+        """Record the first violation, which ends the run."""
         if self.violation is None and not self.over:
             self.violation = Violation(invariant, says)
             self.note("world", "VIOLATION", str(self.violation))
             self._failed.set()
 
     def later(self, seconds: float, happen: Callable[[], None]) -> None:
-        """Lets something happen outside of all processes."""
+        """Schedule a callback that belongs to no process, so that no pause or crash affects it."""
         self.loop.call_later(seconds, happen, context=self._context)
 
     async def run(self) -> None:
-        """Runs from the start of the nodes to the verdict; ``violation`` says what was wrong."""
+        """Run the world to its end or to the first violation, which is left in ``violation``."""
         self._context = contextvars.copy_context()
         self.loop.set_exception_handler(self._unhandled)
         body = asyncio.create_task(self._run(), name="world")
@@ -172,7 +172,7 @@ class World:
                 coordinator.result()
 
     async def _disturb(self) -> None:
-        """Does one thing after another to the world, some of them at once, until the chaos is over."""
+        """Inject random faults, which may overlap, until the chaos phase ends."""
         rng, scenario = self.rng("chaos"), self.scenario
         end = self.loop.now + scenario.chaos_seconds
         self.hub.conditions = scenario.conditions
@@ -185,7 +185,10 @@ class World:
                 faults.create_task(FAULTS[kind](self, rng), name=kind)
 
     async def _kept_promises(self) -> None:
-        """Waits until everything is committed that was left to a node which has kept its memory, over clean stops."""
+        """Wait for the commit of every action that a node accepted, unless that node has lost its memory since.
+
+        A clean stop does not count as a loss of memory.
+        """
         deadline = self.loop.now + RECOVERY_SECONDS
         while open_ := [
             (action_id, machine)
@@ -197,12 +200,12 @@ class World:
             await asyncio.sleep(0.25)
 
     def is_committed(self, action_id: str) -> bool:
-        """True when a node has the receipt; the one that took the action may have removed the block by now."""
+        """Return whether any node has the action's receipt. The accepting node may have pruned the block by now."""
         ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
         return any(ledger.receipt(action_id) is not None for ledger in ledgers)
 
     async def _time_passes(self) -> None:
-        """Waits for the next beat, if a module has asked for beats."""
+        """Wait for the next beat, if a module subscribes to beats."""
         ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
         height, deadline = max(ledger.height for ledger in ledgers), self.loop.now + RECOVERY_SECONDS
         while any(ledger.height <= height and last_beat(ledger.chain.tree) for ledger in ledgers):
@@ -213,7 +216,7 @@ class World:
             self.reach("beat in a world at rest")
 
     async def in_step(self) -> None:
-        """Waits until all have what anybody has."""
+        """Wait until every node has the highest committed block."""
         deadline = self.loop.now + RECOVERY_SECONDS
         while True:
             heights = {m.name: m.node.ledger.height if m.node is not None else -1 for m in self.machines.values()}
@@ -229,12 +232,12 @@ class World:
             for machine in self.machines.values()
         )
 
-    # What machines, clients and networks tell
+    # Reports from machines, clients and networks
 
     def acknowledge(self, client: str, machine: Machine, receipt: Receipt, *, told: int) -> None:
-        """Remembers that a client was told that its action is committed, where it must be for ever.
+        """Record and check the acknowledgment of a client's action, which must stay in that block permanently.
 
-        ``told`` is the highest block that any client knew of when it handed the action in.
+        ``acknowledged_height`` is the highest block acknowledged to any client when the action was submitted.
         """
         self.note(client, "is told", f"by {machine.name}: {receipt.action_id[:8]} is in block {receipt.height}")
         if not receipt.ok:
@@ -244,12 +247,12 @@ class World:
         self.acknowledged[receipt.action_id] = receipt.height
 
     def prepare(self, machine: Machine, network: SimulatedNetwork) -> None:
-        """Lets a liar have its way with the network of its validator."""
+        """Wrap the network of a starting node if its validator is a liar."""
         if machine.name in self.liars:
             self.liars[machine.name].take(network)
 
     def committed(self, machine: Machine, bundle: BlockBundle) -> None:
-        """Checks that a node commits what everybody commits."""
+        """Check that a node commits the same block and the same epochs as all others."""
         height, block_hash = bundle.block.height, content_id(encode(bundle.block))
         known = self.blocks.setdefault(height, block_hash)
         round_ = f"{bundle.certificate.term}.{bundle.certificate.attempt}"
@@ -266,7 +269,7 @@ class World:
             self.fail("AGREEMENT", f"{machine.name} committed {block_hash[:8]} at {height}, others {known[:8]}")
 
     def check_recovered(self, machine: Machine, ledger: Ledger) -> None:
-        """Checks that a node still has what it had told somebody before it was killed."""
+        """Check that a restarted node still has the blocks and revocations that it had acknowledged."""
         if ledger.height < machine.height:
             self.fail("DURABLE", f"{machine.name} had told of {machine.height} and recovered {ledger.height}")
         for height in range(max(ledger.first_height, ledger.height - 3), ledger.height + 1):
@@ -297,7 +300,7 @@ class World:
     def _unhandled(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error, task = context.get("exception"), context.get("future")
         if isinstance(task, SimulatedTask) and task.process is not None and not task.process.alive:
-            return  # nobody was left to look at how it ended
+            return  # its process was killed, so nothing could retrieve the exception
         if not self.over and not isinstance(error, PowerCut):
             self.fail("ERROR", f"{context.get('message')}: {error!r}")
 
