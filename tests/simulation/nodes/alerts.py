@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from tests.simulation.nodes.machine import Machine
     from tests.simulation.nodes.world import World
 
-FOLLOWED = NodeSettings(
+NODE_SETTINGS = NodeSettings(
     revocation=RevocationSpec(
         checkpoint_interval_ms=2_000,
         reconcile_interval_ms=5_000,
@@ -67,7 +67,7 @@ class Alerting:
     def store_at(self, path: Path) -> LeaseService:
         """Return the simulated store for a lease file: a node's redelivery lease, or else the sequencer lease."""
         name = path.name
-        if not name.startswith(FOLLOWED.replay_lease):
+        if not name.startswith(NODE_SETTINGS.replay_lease):
             return self._world.lease
         if name not in self._leases:
             rng = self._world.rng(f"lease/{name}")
@@ -109,17 +109,17 @@ class Alerting:
         find, accept, redeliver, run = delivery.find, queue.accept, queue.redeliver, alerts._redeliver
         rng = self._world.rng(f"findings/{name}/{machine.life}")
 
-        def finding(spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> list[Finding]:
+        def finding(spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> list[Finding]:
             count = 0 if self._world.calm else rng.choice((0, 0, 0, 1, 2, 8))
-            says = {"node_id": name, "severity": WARN, "message": "invented", "found_ms": unix_ms()}
+            fields = {"node_id": name, "severity": WARN, "message": "invented", "found_ms": unix_ms()}
             # Use more subjects than the queue can hold, because a newer alert replaces an older one with the same
             # subject.
             codes = [f"invented_{number}" for number in rng.sample(range(SUBJECTS), count)]
-            return [*find(spec, told), *(Finding(code=code, **says) for code in codes)]  # type: ignore[arg-type]
+            return [*find(spec, open_alerts), *(Finding(code=code, **fields) for code in codes)]  # type: ignore[arg-type]
 
-        def accepting(found: Collection[Alert], sinks: Collection[str], **options: Any) -> None:
-            accept(found, list(sinks), **options)
-            self._accepted[name] |= {alert.subject: alert.alert_id for alert in found}
+        def accepting(raised: Collection[Alert], sinks: Collection[str], **options: Any) -> None:
+            accept(raised, list(sinks), **options)
+            self._accepted[name] |= {alert.subject: alert.alert_id for alert in raised}
 
         def replaying(*known: Any, now_ms: int, **options: Any) -> tuple[int, RedeliveryRecord]:
             before = {letter.number: letter.reason for letter in queue.dead_letters(limit=10_000)}
@@ -134,8 +134,8 @@ class Alerting:
                 self._world.reach("dead letters replayed")
                 self._world.note(name, "replays", f"{count} dead letters in term {term}")
                 if term < self._terms[name]:
-                    says = f"{name} replays for a coordinator of term {term} after one of {self._terms[name]}"
-                    self._world.fail("COORDINATOR", says)
+                    message = f"{name} replays for a coordinator of term {term} after one of {self._terms[name]}"
+                    self._world.fail("COORDINATOR", message)
                 self._terms[name] = term
             return count
 
@@ -156,7 +156,7 @@ class Alerting:
         One of them is due after each streak of other letters. If a run takes none, the next run must take one.
         """
         others, evicted = taken[RETRY_LIMIT], taken[CAPACITY]
-        streak = FOLLOWED.replay.max_retry_limit_exceeded_streak
+        streak = NODE_SETTINGS.replay.max_retry_limit_exceeded_streak
         promised_ms = self._promised.pop(name, now_ms + 1)
         # A record dated in the future comes from a wrong clock, and is ignored.
         is_due = promised_ms <= now_ms and taken.total() > 0
@@ -167,7 +167,7 @@ class Alerting:
 
     # Final check
 
-    async def judge(self) -> None:
+    async def check_delivery(self) -> None:
         """Wait until every accepted alert has arrived. Raise Violation if delivery stalls or the counters do not add
         up.
         """
@@ -212,7 +212,7 @@ class Coordinator:
                     self._world.note(self._name, "is refused", f"by {machine.name}: {error}")
 
     async def _redeliver(self, machine: Machine) -> None:
-        node, lease = machine.node, self._world.alerts.store_at(Path(f"{FOLLOWED.replay_lease}-{machine.name}"))
+        node, lease = machine.node, self._world.alerts.store_at(Path(f"{NODE_SETTINGS.replay_lease}-{machine.name}"))
         if node is None or node.alerts is None or not node.alerts.counters.dead:
             return
         record = await lease.read()

@@ -165,10 +165,10 @@ def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
     make = modules.sandbox
 
     def remembering() -> FakeSandbox:
-        made, calls = make(), itertools.count()
-        for artifact in made.programs:
-            made.programs[artifact] = lambda _given: {"new_state": encode_value(next(calls))}
-        return made
+        fake, calls = make(), itertools.count()
+        for artifact in fake.programs:
+            fake.programs[artifact] = lambda _given: {"new_state": encode_value(next(calls))}
+        return fake
 
     patch.setattr(modules, "sandbox", remembering)
 
@@ -176,14 +176,14 @@ def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
 # Roles
 
 
-def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
+def acknowledge_before_commit(patch: pytest.MonkeyPatch) -> None:
     """Report pending actions as committed."""
     known = GatewayRole._lookup
 
     def boasting(self: GatewayRole, action_id: str) -> Receipt | PendingAction | None:
-        found = known(self, action_id)
-        if not isinstance(found, PendingAction):
-            return found
+        entry = known(self, action_id)
+        if not isinstance(entry, PendingAction):
+            return entry
         height, none = self.ledger.height + 1, {"position": 0, "code": "", "message": "", "first_event_id": 0}
         return Receipt(action_id=action_id, height=height, ok=True, event_count=0, **none)
 
@@ -201,9 +201,9 @@ def forget_the_pool(patch: pytest.MonkeyPatch) -> None:
 
 def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
     async def receipt(self: GatewayRole, action_id: str) -> Receipt:
-        if (found := self.ledger.receipt(action_id)) is None:
+        if (stored := self.ledger.receipt(action_id)) is None:
             raise NotFound("this node does not know the action")
-        return found
+        return stored
 
     patch.setattr(GatewayRole, "receipt", receipt)
 
@@ -230,27 +230,27 @@ def take_blocks_unchecked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(node_ledger, "replay_bundle", replay)
 
 
-def ask_nobody(patch: pytest.MonkeyPatch) -> None:
+def ignore_peer_heights(patch: pytest.MonkeyPatch) -> None:
     """Ignore the heights that peers claim and that consensus has decided, which normally trigger block sync."""
     patch.setattr(Synchronizer, "record_decided", lambda _self, _height: None)
     patch.setattr(Synchronizer, "record_claim", lambda _self, _peer, _height: None)
 
 
-def believe_the_dht(patch: pytest.MonkeyPatch) -> None:
+def trust_dht_heads(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(peer_discovery, "proven_height", lambda head, _directory: head.height)
 
 
-def keep_evidence(patch: pytest.MonkeyPatch) -> None:
+def withhold_evidence(patch: pytest.MonkeyPatch) -> None:
     """Neither accept equivocation evidence from gossip nor serve it."""
-    keep_to_itself(patch, SharedEvidence)
+    withhold(patch, SharedEvidence)
 
 
-def keep_revocations(patch: pytest.MonkeyPatch) -> None:
+def withhold_revocations(patch: pytest.MonkeyPatch) -> None:
     """Neither accept revocations from gossip nor serve them."""
-    keep_to_itself(patch, SharedRevocations)
+    withhold(patch, SharedRevocations)
 
 
-def keep_to_itself(patch: pytest.MonkeyPatch, kind: type[SignedSet[Any]]) -> None:
+def withhold(patch: pytest.MonkeyPatch, kind: type[SignedSet[Any]]) -> None:
     """Exclude one kind of signed item from gossip and from anti-entropy responses."""
     heard, serve = SignedSetExchange._on_gossip, SignedSetExchange._serve
 
@@ -265,7 +265,7 @@ def keep_to_itself(patch: pytest.MonkeyPatch, kind: type[SignedSet[Any]]) -> Non
     patch.setattr(SignedSetExchange, "_serve", say_it_is_the_same)
 
 
-def vote_unasked(patch: pytest.MonkeyPatch) -> None:
+def skip_revocation_comparison(patch: pytest.MonkeyPatch) -> None:
     """Never compare revocations with peers, and treat them as in sync from the start."""
     patch.setattr(RevocationComparer, "start", lambda self, _tasks: self.revocations_synced.set())
 
@@ -288,8 +288,8 @@ def adopt_unannounced(patch: pytest.MonkeyPatch) -> None:
 def promise_transfers(patch: pytest.MonkeyPatch) -> None:
     """Report a sequencer transfer as complete without writing the lease."""
 
-    async def hand_over(_self: Handover, wish: WriterTransfer, _lease: Any) -> Writer:
-        return Writer(wish.target_id, wish.term + 1)
+    async def hand_over(_self: Handover, request: WriterTransfer, _lease: Any) -> Writer:
+        return Writer(request.target_id, request.term + 1)
 
     patch.setattr(Handover, "_hand_over", hand_over)
 
@@ -321,7 +321,7 @@ def keep_alerts_in_memory(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(AlertQueue, "open", lambda _path: AlertQueue.in_memory())
 
 
-def replay_by_attempts_alone(patch: pytest.MonkeyPatch) -> None:
+def starve_evicted_letters(patch: pytest.MonkeyPatch) -> None:
     """Always redeliver the letters that ran out of attempts first, which starves those evicted for capacity."""
 
     def choose(policy: RedeliveryPolicy, *letters: Sequence[Any], **_turn: bool) -> tuple[list[Any], bool]:
@@ -356,7 +356,7 @@ def co_sign_any_keys(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-def hear_no_drafts(patch: pytest.MonkeyPatch) -> None:
+def ignore_drafts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DraftExchange, "_on_gossip", lambda *_given: False)
 
 
@@ -371,27 +371,27 @@ BUGS = (
     Bug("loses the nonces", ("ONCE", "ACKNOWLEDGED"), lose_the_nonces, CUTS),
     Bug("executes late actions", ("OVERTAKEN",), take_late_actions, CUTS),
     Bug("runs modules that remember", ("LIVE", "ENDED", "REPLAY", "START"), remember_between_calls, MODULES),
-    Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), tell_before_applying),
+    Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), acknowledge_before_commit),
     Bug("forgets its pool in a clean stop", ("KNOWN", "PROMISED"), forget_the_pool, STOPS),
     Bug("reports waiting actions as unknown", ("KNOWN",), deny_waiting_actions, CUTS),
     Bug("never repeats actions", ("PROMISED",), never_repeat_actions, CUTS),
     Bug("takes in actions unchecked", ("FORGED",), take_actions_unchecked),
     Bug("takes blocks without a quorum", ("CERTIFICATE", "AGREEMENT"), take_blocks_unchecked, SPOILED_BLOCKS),
-    Bug("asks nobody for blocks", ("LIVE",), ask_nobody, CUTS),
-    Bug("believes heads on the DHT", ("MISLED",), believe_the_dht, LIES),
-    Bug("keeps proofs to itself", ("SPREAD",), keep_evidence, LIES),
-    Bug("keeps revocations to itself", ("SPREAD",), keep_revocations, REVOCATIONS),
-    Bug("does not compare revocations", ("TOLD", "SPREAD"), vote_unasked, REVOCATIONS),
+    Bug("asks nobody for blocks", ("LIVE",), ignore_peer_heights, CUTS),
+    Bug("believes heads on the DHT", ("MISLED",), trust_dht_heads, LIES),
+    Bug("keeps proofs to itself", ("SPREAD",), withhold_evidence, LIES),
+    Bug("keeps revocations to itself", ("SPREAD",), withhold_revocations, REVOCATIONS),
+    Bug("does not compare revocations", ("TOLD", "SPREAD"), skip_revocation_comparison, REVOCATIONS),
     Bug("adopts directories by itself", ("EPOCHS", "AGREEMENT"), adopt_unannounced, FORKS),
     Bug("promises transfers", ("TRANSFER",), promise_transfers, TRANSFERS),
     Bug("checks times by its clock alone", ("LIVE",), trust_the_clock_alone, CLOCKS),
     Bug("keeps alerts in memory", ("CONSERVED",), keep_alerts_in_memory),
-    Bug("replays by attempts alone", ("FAIR",), replay_by_attempts_alone, REPLAYS),
+    Bug("replays by attempts alone", ("FAIR",), starve_evicted_letters, REPLAYS),
     Bug("obeys any coordinator", ("COORDINATOR",), obey_any_coordinator, REPLAYS),
     Bug("writes without the lease", ("HOLDER",), write_without_lease),
     Bug("has a home that takes all members for its own", ("ROTATED", "PEOPLE"), run_all_members, shared),
     Bug("has a home that co-signs keys of any member", ("SEAT",), co_sign_any_keys, shared),
-    Bug("hears no drafts", ("ROTATED",), hear_no_drafts, shared),
+    Bug("hears no drafts", ("ROTATED",), ignore_drafts, shared),
 )
 
 

@@ -38,10 +38,10 @@ class Client:
         while not self.world.calm:
             await asyncio.sleep(self.rng.uniform(*self.world.scenario.pauses))
             step += 1
-            await self.hand_in(step)
+            await self.submit_next(step)
         await self.end()
 
-    async def hand_in(self, step: int) -> None:
+    async def submit_next(self, step: int) -> None:
         """Submit the next action and wait for its commit."""
         await self.act("agent.move", {"to": [step, self.rng.randrange(100)]})
 
@@ -52,7 +52,7 @@ class Client:
     async def act(self, kind: str, payload: dict[str, Any]) -> None:
         """Submit an action to random nodes until one reports it as committed. Sometimes try a forged copy first."""
         action, machines = self.agent.act(kind, payload), list(self.world.machines.values())
-        told = max(self.world.acknowledged.values(), default=0)
+        acknowledged_height = max(self.world.acknowledged.values(), default=0)
         if self.rng.random() < 0.1:
             await self._forge(dataclasses.replace(action, signature=bytes(64)))
         while True:
@@ -62,7 +62,7 @@ class Client:
             except AgentWorldError as error:
                 answer = error
             if isinstance(answer, Accepted) and isinstance(answer.receipt, Receipt):
-                self.world.acknowledge(self.name, machine, answer.receipt, told=told)
+                self.world.acknowledge(self.name, machine, answer.receipt, acknowledged_height=acknowledged_height)
                 return
             if isinstance(answer, AgentWorldError):
                 self.world.reach(f"refused {answer.code}")
@@ -80,10 +80,10 @@ class Client:
 class HastyClient(Client):
     """An agent that submits each action once and does not wait for its commit."""
 
-    async def hand_in(self, step: int) -> None:
-        await self.hand_in_once(self.agent.act("agent.move", {"to": [step, 0]}))
+    async def submit_next(self, step: int) -> None:
+        await self.submit_once(self.agent.act("agent.move", {"to": [step, 0]}))
 
-    async def hand_in_once(self, action: ActionEnvelope) -> Machine | None:
+    async def submit_once(self, action: ActionEnvelope) -> Machine | None:
         """Submit an action once, and return the machine that accepted it.
 
         Return None if the action was not accepted, or if the machine has lost its memory in the meantime.
@@ -103,9 +103,9 @@ class HastyClient(Client):
 class TrustingClient(HastyClient):
     """An agent that submits each action once and relies on the accepting node to get it committed."""
 
-    async def hand_in(self, step: int) -> None:
+    async def submit_next(self, step: int) -> None:
         action = self.agent.act("agent.move", {"to": [step, 0]})
-        machine = await self.hand_in_once(action)
+        machine = await self.submit_once(action)
         if machine is None:
             return  # no node has accepted it
         losses = machine.losses

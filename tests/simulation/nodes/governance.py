@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulation.nodes.world import World
 
 ANSWER_SECONDS = 20.0
-WISH_MS = 60_000
+TRANSFER_LIFETIME_MS = 60_000
 
 
 class Governance:
@@ -51,10 +51,10 @@ class Governance:
     async def _transfer(self, machine: Machine) -> None:
         target = self.rng.choice([item.member_id for item in self._latest(machine).members])
         writer = await machine.ask(lambda node: node.handover.writer(), seconds=ANSWER_SECONDS)
-        wish = WriterTransfer(WORLD, target, writer.term, now_ms() + WISH_MS, ())
-        wish = add_signature(wish, signer("gov"))
+        request = WriterTransfer(WORLD, target, writer.term, now_ms() + TRANSFER_LIFETIME_MS, ())
+        request = add_signature(request, signer("gov"))
         self.world.note("people", "want", f"{target} to write, asking {machine.name}")
-        answer: Writer = await machine.ask(lambda node: node.handover.transfer(wish), seconds=ANSWER_SECONDS)
+        answer: Writer = await machine.ask(lambda node: node.handover.transfer(request), seconds=ANSWER_SECONDS)
         self.world.note("people", "are told", f"{answer.holder_id} writes in term {answer.term}")
         if (answer.term, answer.holder_id) not in self.world.lease.granted:
             self.world.fail(
@@ -101,7 +101,7 @@ class Governance:
     async def _revoke(self, machine: Machine) -> None:
         """Revoke a superseded key of a validator, or a liar's key."""
         directory = self._latest(machine)
-        if not self._in_force(directory):
+        if not self._is_active(directory):
             return  # until the rotation is active, the validator still needs its old key to vote
         old = [
             key.key_id
@@ -148,12 +148,12 @@ class Governance:
                 self.world.reach("changed the directory")
                 return
 
-    def _in_force(self, directory: Directory) -> bool:
+    def _is_active(self, directory: Directory) -> bool:
         chains = [machine.node.ledger.chain for machine in self.world.machines.values() if machine.node is not None]
         return any(chain.directory_at(chain.next_height).epoch >= directory.epoch for chain in chains)
 
     def _latest(self, machine: Machine) -> Directory:
         """Return the latest membership directory that any running node has, preferring the given machine's."""
         machines = [machine, *self.world.machines.values()]
-        known = [one.node.ledger.chain.directories[-1].directory for one in machines if one.node is not None]
+        known = [other.node.ledger.chain.directories[-1].directory for other in machines if other.node is not None]
         return max(known, key=lambda directory: directory.epoch, default=self.world.material.genesis.directory)

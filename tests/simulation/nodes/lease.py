@@ -25,11 +25,11 @@ class LeaseService:
         self._written = asyncio.Event()
 
     async def read(self) -> LeaseRecord | None:
-        await self._reach()
+        await self._travel()
         return self.record
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        await self._reach()
+        await self._travel()
         known = self.record
         if wanted.expected_version != (None if known is None else known.version):
             return None
@@ -39,7 +39,7 @@ class LeaseService:
         if known is None or (known.holder, known.term) != (wanted.holder, wanted.term):
             self._note("written", f"{wanted.holder or 'nobody'} has term {wanted.term}")
         written = self.record
-        await self._reach()
+        await self._travel()
         return written
 
     async def changed(self) -> None:
@@ -49,7 +49,7 @@ class LeaseService:
         """Delete the record, as an administrator might delete the Lease object."""
         self._note("deleted", "")
         self.record = None
-        self._tell()
+        self._notify()
 
     def edit(self, holder: str | None, term: int) -> None:
         """Overwrite the holder and term, as an administrator might edit the Lease object."""
@@ -61,13 +61,13 @@ class LeaseService:
         self._versions += 1
         self.record = dataclasses.replace(record, version=str(self._versions))
         self.granted.add((record.term, record.holder))
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._written.set()
         self._written = asyncio.Event()
 
-    async def _reach(self) -> None:
+    async def _travel(self) -> None:
         """Simulate the latency of one trip to or from the service. Raise NotAvailable during an outage."""
         await asyncio.sleep(self._rng.uniform(*self.seconds))
         if self.away:

@@ -59,7 +59,7 @@ class Liar:
         self._heard: deque[tuple[str, bytes]] = deque(maxlen=HEARD)
         self._asked: deque[tuple[str, bytes]] = deque(maxlen=HEARD)
 
-    def take(self, network: SimulatedNetwork) -> None:
+    def wrap_network(self, network: SimulatedNetwork) -> None:
         """Wrap the request handlers of the validator's network. This is called at every start of the node."""
         self._network = network
         # Peers rarely ask a slow node again. Respond promptly after some restarts, or few corrupt responses would be
@@ -110,15 +110,17 @@ class Liar:
                 to = {peer for peer in network.connected() if self.rng.random() < 0.6}
                 network.whisper(topic, self._damaged(self.rng.choice(self._heard)[1]), to=to.__contains__)
 
-    def _mislead(self, said: MemoryDiscovery) -> None:
+    def _mislead(self, discovery: MemoryDiscovery) -> None:
         """Claim on the DHT to have all blocks and an inflated height, and corrupt the other published values."""
         world_id = self.world.material.genesis.world_id
-        said.provided.update(keys_of_blocks(world_id, 0, EVERY_BLOCK))
-        for key, value in said.values.items():
+        discovery.provided.update(keys_of_blocks(world_id, 0, EVERY_BLOCK))
+        for key, value in discovery.values.items():
             if key == head_key(world_id):
-                said.values[key] = encode(dataclasses.replace(decode(WorldHeadAnnounce, value), height=EVERY_BLOCK))
+                discovery.values[key] = encode(
+                    dataclasses.replace(decode(WorldHeadAnnounce, value), height=EVERY_BLOCK)
+                )
             else:
-                said.values[key] = self._damaged(value)
+                discovery.values[key] = self._damaged(value)
             self.world.reach("lie on the DHT")
 
     def _damaged(self, payload: bytes) -> bytes:
@@ -154,11 +156,11 @@ class Liar:
         """Whether it currently lies about revocations, checkpoints and evidence."""
         return self.world.scenario.false_sets and not self.world.calm
 
-    def deny(self, said: RevocationCheckpoint, topic: str) -> None:
+    def deny(self, checkpoint: RevocationCheckpoint, topic: str) -> None:
         """Sign a revocation checkpoint with a wrong hash, and send it to some peers."""
         if self._denies:
             wrong = content_id(self.rng.randbytes(8))
-            other = dataclasses.replace(said, announced_at_ms=said.announced_at_ms + 1, set_hash=wrong)
+            other = dataclasses.replace(checkpoint, announced_at_ms=checkpoint.announced_at_ms + 1, set_hash=wrong)
             self.world.reach("false checkpoint")
             self._whisper(topic, encode(sign(other, signer(self.name))))
 

@@ -24,7 +24,7 @@ EPOCH_MS = 1_700_000_000_000
 """The base of every simulated wall clock, in Unix milliseconds."""
 WORK_SECONDS = (0.0, 0.0002, 0.004)
 """The minimum, the usual maximum and the rare maximum of the delays before thread work and before its result."""
-RARELY = 0.1
+SLOW_WORK_PROBABILITY = 0.1
 
 
 class Process:
@@ -40,7 +40,7 @@ class Process:
         self.tasks: set[asyncio.Task[Any]] = set()
         self.on_power_cut: Callable[[], None] = lambda: None
         self._paused = False
-        self._kept: list[asyncio.Handle] = []
+        self._deferred: list[asyncio.Handle] = []
         self.context = contextvars.copy_context()
         self.context.run(PROCESS.set, self)
 
@@ -55,8 +55,8 @@ class Process:
     def resume(self) -> None:
         """Resume the process, and run the deferred callbacks in order."""
         self._paused = False
-        kept, self._kept = self._kept, []
-        self.loop.take_up(kept)
+        deferred, self._deferred = self._deferred, []
+        self.loop.schedule_deferred(deferred)
 
     def end(self) -> None:
         """Kill the process. Its tasks are abandoned without running any cleanup."""
@@ -73,7 +73,7 @@ class Process:
         """Return whether the callback may run now. If not, defer it."""
         if self.alive and not self._paused:
             return True
-        self._kept.append(handle)
+        self._deferred.append(handle)
         return False
 
 
@@ -150,10 +150,10 @@ class SimulatedLoop(VirtualLoop):
         self, when: float, callback: Any, *args: Any, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
         owner = PROCESS.get() if context is None else context.get(PROCESS)
-        asker = PROCESS.get()
+        caller = PROCESS.get()
         # ``when`` is a time on the caller's clock, but the owner's clock rate determines how long the delay lasts.
         delay = when - self.time()
-        rate = 1.0 if owner is None or asker is None else owner.rate
+        rate = 1.0 if owner is None or caller is None else owner.rate
         timer = _TimerHandle(self.now + delay / rate, callback, args, self, context)
         heapq.heappush(self._scheduled, timer)
         timer._scheduled = True  # as BaseEventLoop.call_at does
@@ -176,7 +176,7 @@ class SimulatedLoop(VirtualLoop):
                 return
             except Exception as error:  # noqa: BLE001 - delivered through the future
                 failure = error
-            self.call_later(self._while(process), settle, result, failure)
+            self.call_later(self._work_delay(process), settle, result, failure)
 
         def settle(result: Any, failure: Exception | None) -> None:
             if future.done():
@@ -186,16 +186,20 @@ class SimulatedLoop(VirtualLoop):
             else:
                 future.set_result(result)
 
-        self.call_later(self._while(process), work)
+        self.call_later(self._work_delay(process), work)
         return future
 
-    def take_up(self, handles: list[asyncio.Handle]) -> None:
+    def schedule_deferred(self, handles: list[asyncio.Handle]) -> None:
         """Schedule callbacks that were deferred while their process was paused."""
         self._ready.extend(handle for handle in handles if not handle.cancelled())
 
-    def _while(self, process: Process | None) -> float:
-        least, usual, most = WORK_SECONDS
-        seconds = self._rng.uniform(usual, most) if self._rng.random() < RARELY else self._rng.uniform(least, usual)
+    def _work_delay(self, process: Process | None) -> float:
+        shortest, usual, longest = WORK_SECONDS
+        seconds = (
+            self._rng.uniform(usual, longest)
+            if self._rng.random() < SLOW_WORK_PROBABILITY
+            else self._rng.uniform(shortest, usual)
+        )
         return seconds if process is None else seconds * process.slowness
 
     def _call_soon(self, callback: Any, args: Any, context: Any) -> asyncio.Handle:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 STOP_SECONDS = 60.0
 SETTINGS = {"verification_workers": 2, "retain_snapshots": RETAINED_SNAPSHOTS}
 VALIDATOR_ROLES = ("validator", "sequencer", "storage", "gateway")
-LOOK_SECONDS = 3.0
+DHT_POLL_SECONDS = 3.0
 COUNTED_METRICS = ("actions_deferred", "block_previews")
 
 
@@ -42,11 +42,11 @@ class SimulatedNode(Node):
 
     def _start_tasks(self, tasks: asyncio.TaskGroup) -> None:
         super()._start_tasks(tasks)
-        tasks.create_task(self._look_often(), name="look")
+        tasks.create_task(self._poll_dht(), name="look")
 
-    async def _look_often(self) -> None:
+    async def _poll_dht(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(DHT_POLL_SECONDS)
             await self.peer_finder.find()
 
 
@@ -62,7 +62,7 @@ class MountedDisk(CrashDisk):
             self.on_cut()
             raise
 
-    def calm(self) -> None:
+    def cancel_power_cut(self) -> None:
         """Cancel a scheduled power cut."""
         self._power_at = None
 
@@ -128,7 +128,7 @@ class Machine:
             process.context.run(self._boot, process)
         except PowerCut:
             self.world.note(self.name, "dies", "while it starts")
-            self._forget(power=True)  # the power cut may not have been handled yet
+            self._end_process(power=True)  # the power cut may not have been handled yet
 
     def set_clock(self, skew_ms: int) -> None:
         """Set the skew of the machine's wall clock, whether or not its node is running."""
@@ -147,7 +147,7 @@ class Machine:
             return
         self.world.note(self.name, "crashes", "without power" if power else "")
         self.losses += 1
-        self._forget(power=power)
+        self._end_process(power=power)
         if power:
             self._power_is_gone()
         else:
@@ -195,7 +195,7 @@ class Machine:
 
     def clean_up(self) -> None:
         """Cancel the tasks of all the node's lives, once the run is over."""
-        self._forget()
+        self._end_process()
         for life in self.lives:
             life.clean_up()
 
@@ -213,7 +213,7 @@ class Machine:
             sandbox = modules.sandbox() if world.scenario.modules else None
             node = SimulatedNode(config, network=network, sandbox=sandbox, files=self.disk)
         except AgentWorldError as error:
-            self._forget()
+            self._end_process()
             if self.excused:
                 world.note(self.name, "fails", f"to start: {error}")
             else:
@@ -239,7 +239,7 @@ class Machine:
         """Handle the exit of the node. An exception fails the run unless an injected fault explains it."""
         error = None if task.cancelled() else task.exception()
         if self.process is process:
-            self._forget()
+            self._end_process()
             self.disk.kill()
         self.losses += error is not None or bool(self.excused)
         if error is None:
@@ -254,7 +254,7 @@ class Machine:
             return
         self.world.note(self.name, "crashes", "within an operation of the disk")
         self.losses += 1
-        self._forget(power=True)
+        self._end_process(power=True)
         # The disk is in the middle of an operation, so crash it only after the current callback.
         self.world.later(0.0, self._power_is_gone)
 
@@ -263,7 +263,7 @@ class Machine:
         if self.disk.cut_logs(self._folder, self._folder):
             self.world.reach("unsynced writes lost")
 
-    def _forget(self, *, power: bool = False) -> None:
+    def _end_process(self, *, power: bool = False) -> None:
         """End the process and disconnect it. With ``power``, its peers are not notified."""
         for metric in COUNTED_METRICS:
             if self.node is not None and self.node.metrics.total(f"agentworld_{metric}_total"):

@@ -33,9 +33,9 @@ def code_of(version: int) -> bytes:
     return f"{MODULE} {version}".encode()
 
 
-def count(version: int, given: dict[str, Any]) -> dict[str, bytes]:
+def count(version: int, step_input: dict[str, Any]) -> dict[str, bytes]:
     """Add the version number to the counter. Every third version traps if the counter is odd."""
-    before = cbor2.loads(given["state"]) if given["state"] else 0
+    before = cbor2.loads(step_input["state"]) if step_input["state"] else 0
     if version % 3 == 0 and before % 2:
         raise CallFailed("trap", "does not like odd numbers")
     return {"new_state": encode_value(before + version)}
@@ -43,10 +43,10 @@ def count(version: int, given: dict[str, Any]) -> dict[str, bytes]:
 
 def sandbox() -> FakeSandbox:
     """Return a fake sandbox that can run all versions of the module."""
-    made = FakeSandbox()
+    fake = FakeSandbox()
     for version in range(1, VERSIONS + 1):
-        made.add(code_of(version), functools.partial(count, version))
-    return made
+        fake.add(code_of(version), functools.partial(count, version))
+    return fake
 
 
 class ModuleGovernance:
@@ -63,9 +63,9 @@ class ModuleGovernance:
         for version in range(1, VERSIONS + 1):
             if self.world.calm:
                 return
-            await self._bring(version)
+            await self._activate(version)
 
-    async def _bring(self, version: int) -> None:
+    async def _activate(self, version: int) -> None:
         code, name = code_of(version), f"{version}.0.0"
         for piece in split_artifact(code):
             await self._author.act("artifact.put", piece)
@@ -76,16 +76,16 @@ class ModuleGovernance:
         else:
             before = {"module_id": MODULE, "from_version": f"{version - 1}.0.0", "to_version": name}
             changes["upgrade"] = [{**before, "wasm_hash": document["wasm_hash"], "manifest": document}]
-        await self._author.act("proposal.create", {"base": await self._manifest_in_force(), "changes": changes})
+        await self._author.act("proposal.create", {"base": await self._active_manifest_hash(), "changes": changes})
         for person, step in ((self._author, "shadow"), (self._approver, "approve"), (self._author, "apply")):
             await person.act(f"proposal.{step}", {"proposal": version})
         self.world.reach("module upgraded" if version > 1 else "module in force")
 
-    async def _manifest_in_force(self) -> str:
+    async def _active_manifest_hash(self) -> str:
         """Return the hash of the world's manifest, from a node that has every acknowledged block."""
-        told = max(self.world.acknowledged.values())
+        acknowledged_height = max(self.world.acknowledged.values())
         while True:
             for machine in self.world.machines.values():
-                if machine.node is not None and machine.node.ledger.height >= told:
+                if machine.node is not None and machine.node.ledger.height >= acknowledged_height:
                     return read_manifest(machine.node.ledger.chain.tree).hash
             await asyncio.sleep(0.2)

@@ -102,8 +102,8 @@ class SimulatedNetwork(MemoryNetwork):
         """Return this network and the peers for which neither a DHT query nor its response is lost."""
         hub: SimulatedHub = self._hub  # type: ignore[assignment]
         own, *others = super().reachable()
-        asked = [one for one in others if not hub.loses(self, one, hub.dht)]
-        return [own, *(one for one in asked if not hub.loses(one, self, hub.dht))]
+        asked = [peer for peer in others if not hub.loses(self, peer, hub.dht)]
+        return [own, *(peer for peer in asked if not hub.loses(peer, self, hub.dht))]
 
     async def publish(self, topic: str, payload: bytes) -> None:
         self._hub.on_publish(self.peer_id, topic, payload)  # type: ignore[attr-defined]

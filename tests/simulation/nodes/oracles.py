@@ -82,36 +82,36 @@ class Ballots:
             return
         for liar in self._world.liars.values():
             liar.accuse(vote)
-        place = (vote.validator_id, vote.height, vote.term, vote.attempt, vote.phase)
-        before = self._cast.setdefault(place, vote.block_hash)
+        slot = (vote.validator_id, vote.height, vote.term, vote.attempt, vote.phase)
+        before = self._cast.setdefault(slot, vote.block_hash)
         if before != vote.block_hash:
-            self._world.fail("SIGN", f"{vote.validator_id} voted for {before} and for {vote.block_hash} at {place[1:]}")
+            self._world.fail("SIGN", f"{vote.validator_id} voted for {before} and for {vote.block_hash} at {slot[1:]}")
 
     def propose(self, proposal: Proposal) -> None:
         """Check a proposal. Only the node that was granted a term's lease may propose its first attempts."""
-        who, term = proposal.proposer_id, proposal.term
+        proposer, term = proposal.proposer_id, proposal.term
         is_for_the_holder = proposal.attempt < SEQUENCER_ATTEMPTS and not self._world.scenario.leaseless
-        if is_for_the_holder and (term, who) not in self._world.lease.granted:
-            self._world.fail("HOLDER", f"{who} proposes in term {term}, which was never granted to it")
-        place = (who, proposal.height, term, proposal.attempt)
-        before = self._proposed.setdefault(place, proposal.block_hash)
+        if is_for_the_holder and (term, proposer) not in self._world.lease.granted:
+            self._world.fail("HOLDER", f"{proposer} proposes in term {term}, which was never granted to it")
+        slot = (proposer, proposal.height, term, proposal.attempt)
+        before = self._proposed.setdefault(slot, proposal.block_hash)
         if before != proposal.block_hash:
-            self._world.fail("SIGN", f"{who} proposed {before} and {proposal.block_hash} at {place[1:]}")
+            self._world.fail("SIGN", f"{proposer} proposed {before} and {proposal.block_hash} at {slot[1:]}")
 
 
-async def judge(world: World) -> None:
+async def run_final_checks(world: World) -> None:
     """Run the final checks on a healed world. Raise Violation if one fails."""
-    await _spread(world)
-    await world.alerts.judge()
-    await whole(world)
-    await world.in_step()  # the remaining checks do not yield, so no beat can add a block
+    await _check_spread(world)
+    await world.alerts.check_delivery()
+    await wait_for_backfill(world)
+    await world.wait_in_sync()  # the remaining checks do not yield, so no beat can add a block
     for machine in world.machines.values():
         _check_ledger(world, machine)
     _check_replay(world)
     await _check_after_power_cut(world)
 
 
-async def whole(world: World) -> None:
+async def wait_for_backfill(world: World) -> None:
     """Wait until every node that keeps the full history has backfilled the blocks before its snapshot."""
     deadline = world.loop.now + HISTORY_SECONDS
     for machine in world.machines.values():
@@ -125,7 +125,7 @@ async def whole(world: World) -> None:
             await asyncio.sleep(0.5)
 
 
-async def _spread(world: World) -> None:
+async def _check_spread(world: World) -> None:
     """Wait until all nodes have the same revocations and evidence, then check that these are correct."""
     deadline = world.loop.now + SPREAD_SECONDS
     while True:
@@ -137,7 +137,7 @@ async def _spread(world: World) -> None:
         if world.loop.now > deadline:
             raise Violation("SPREAD", f"revocations {len(revoked)} and proofs {len(proofs)} ways, {len(ledgers)} nodes")
         await asyncio.sleep(0.5)
-    await _told(world)
+    await _wait_for_revocation_reports(world)
     ledger = ledgers[0]
     lost = [key_id for key_id in world.governance.revoked if key_id not in ledger.revocations]
     if lost:
@@ -149,7 +149,7 @@ async def _spread(world: World) -> None:
         raise Violation("EVIDENCE", f"honest validators are accused: {accusations}")
 
 
-async def _told(world: World) -> None:
+async def _wait_for_revocation_reports(world: World) -> None:
     """Wait until every node reports that its revocations are in sync with those of all other members."""
     deadline = world.loop.now + SPREAD_SECONDS
     while True:

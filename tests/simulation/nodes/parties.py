@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 ANSWER_SECONDS = 2.0
 PROGRESS_SECONDS = 90.0
 """After healing, another epoch must be committed within this time while any request is unfinished."""
-MOST_EPOCHS = 100
+MAX_EPOCHS = 100
 
 
 def validators_of(shares: tuple[int, ...]) -> dict[str, list[str]]:
@@ -59,10 +59,10 @@ def validators_of(shares: tuple[int, ...]) -> dict[str, list[str]]:
     return {name: [f"{name}-{n}" for n in range(count)] for name, count in zip("abcdefgh", shares, strict=False)}
 
 
-async def _until(look: Callable[[], Any]) -> Any:
-    while not (found := look()):  # noqa: ASYNC110 - polls, as an administrator would
+async def _until(poll: Callable[[], Any]) -> Any:
+    while not (result := poll()):  # noqa: ASYNC110 - polls, as an administrator would
         await asyncio.sleep(0.5)
-    return found
+    return result
 
 
 class NodeClient:
@@ -88,9 +88,9 @@ class NodeClient:
             return None
 
     async def directory(self, epoch: int) -> Directory:
-        if (found := await self._read(lambda node: node.ledger.directory(epoch))) is None:
+        if (directory := await self._read(lambda node: node.ledger.directory(epoch))) is None:
             raise NotFound("this node has no such epoch")
-        return found
+        return directory
 
     async def revocations(self) -> Revocations:
         return await self._read(lambda node: node.ledger.revocations.as_message(WORLD))
@@ -122,7 +122,7 @@ class Party(MemoryBackend):
         self._clients = {node: NodeClient(world.machines[node]) for node in validators}
         self.apply()
         for key in self.wanted:
-            self._make(key, 1, asked=1)
+            self._create_key(key, 1, asked=1)
         self.card = build_card(self, self.topology, {node: identity(node) for node in validators})
 
     def apply(self) -> None:
@@ -142,14 +142,14 @@ class Party(MemoryBackend):
             if not self.world.calm and self.rng.random() < 0.1:
                 self.killed_at = self.writes + self.rng.choice((1, 1.5, 2, 2.5))
             try:
-                await self._once()
+                await self._reconcile()
             except Killed:
                 self.world.note(self.name, "home", "is killed")
                 self.world.reach("home killed")
                 self.seen, self.killed_at = MembershipResult(), 0
             await asyncio.sleep(self.rng.uniform(0.5, 1.5))
 
-    async def _once(self) -> None:
+    async def _reconcile(self) -> None:
         self._listed = dict(self.files)
         answers = {node: await client.status() for node, client in self._clients.items()}
         seen = Observation(
@@ -161,16 +161,16 @@ class Party(MemoryBackend):
         )
         self.seen = await reconcile_membership(self, seen, acting=True, before=self.seen)
 
-    def _make(self, key: str, generation: int, *, asked: int) -> None:
+    def _create_key(self, key: str, generation: int, *, asked: int) -> None:
         if key not in self.wanted:
             self.world.fail("SEAT", f"the home of {self.name} makes a key for {key}")
-        made = signer(key, generation)
-        self.write(made, "private", key, generation)
-        self.write((key_entry(made.public_key, generation), asked), "key", key, generation)
+        key_signer = signer(key, generation)
+        self.write(key_signer, "private", key, generation)
+        self.write((key_entry(key_signer.public_key, generation), asked), "key", key, generation)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
         self.world.note(self.name, "home", f"makes generation {generation} of {key.name}")
-        self._make(key.name, generation, asked=key.spec.generation)
+        self._create_key(key.name, generation, asked=key.spec.generation)
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
         if node.node_id not in self.validators:
@@ -179,8 +179,8 @@ class Party(MemoryBackend):
             folder = self.world.material.node_folder(node.node_id) / "keys"
             for file in folder.glob("*.pem"):
                 file.unlink()
-            for generation, made in signers.items():
-                key_files.save(made, folder / f"g{generation}.pem")
+            for generation, key_signer in signers.items():
+                key_files.save(key_signer, folder / f"g{generation}.pem")
             (folder / "active").write_text(active_key_id)
             await super().write_key_folder(node, signers, active_key_id)
 
@@ -229,10 +229,10 @@ class Parties:
 
     def _found(self, founders: list[Party]) -> None:
         material, cards = self.world.material, [home.card for home in founders]
-        made = build_shared_genesis(
+        genesis = build_shared_genesis(
             founders[0].topology.world, cards, threshold=None, created_at_ms=unix_ms(), modules=()
         )
-        draft = Draft(document=dataclasses.replace(made, parameters=material.genesis.parameters))
+        draft = Draft(document=dataclasses.replace(genesis, parameters=material.genesis.parameters))
         for home in founders * 2:  # the first round signs the directory, the second the genesis
             draft = draft.signed(*governance_signers(home, home.topology))
         material.genesis = draft.document
@@ -254,8 +254,8 @@ class Parties:
             return  # a party that is not a member would have to send a new card
         # Two revocations would need manual signatures, so rotate instead. A key that was never in a directory has no
         # known owner, and a party that has left does not resend its requests.
-        is_for_people = key_id not in home.seen.history.owners or home.name == self._leaving
-        if self.rng.random() < 0.6 or {"keyId": key_id} in spec["revoked"] or is_for_people:
+        needs_manual_signatures = key_id not in home.seen.history.owners or home.name == self._leaving
+        if self.rng.random() < 0.6 or {"keyId": key_id} in spec["revoked"] or needs_manual_signatures:
             spec["generation"] += 1
             self.world.note(home.name, "wants", f"generation {spec['generation']} of {key}")
         else:
@@ -315,7 +315,9 @@ class Parties:
 
     def _sign(self, home: Party, draft: Draft) -> Draft:
         """Sign a draft with a party's governance keys, as ``agentworld governance sign`` does."""
-        signers = [made for made in governance_signers(home, home.topology) if draft.may_sign(made.key_id)]
+        signers = [
+            key_signer for key_signer in governance_signers(home, home.topology) if draft.may_sign(key_signer.key_id)
+        ]
         draft = functools.reduce(Draft.signed, signers, draft)
         home.files[draft.file_name] = draft.encode()
         self._agreed[frozenset(member.member_id for member in draft.document.members)].add(home.name)
@@ -331,9 +333,9 @@ class Parties:
         names = frozenset(member.member_id for member in directory.members)
         if voting_config(directory) != voting_config(before) and len(self._agreed[names]) < before.governance_threshold:
             self.world.fail("PEOPLE", f"the members are {sorted(names)}, as {sorted(self._agreed[names])} alone wanted")
-        made = {home.name: home.key_ids() for home in self.homes}
+        keys_by_party = {home.name: home.key_ids() for home in self.homes}
         for member in directory.members:
-            if not {governance_of(member), *(key.key_id for key in member.keys)} <= made[party_of(member)]:
+            if not {governance_of(member), *(key.key_id for key in member.keys)} <= keys_by_party[party_of(member)]:
                 self.world.fail("SEAT", f"epoch {directory.epoch} has a key for {member.member_id} from another home")
         if voting_config(directory) == voting_config(before) and trusted_key_ids(directory) != trusted_key_ids(before):
             self.world.reach("parties co-sign a rotation")
@@ -342,7 +344,7 @@ class Parties:
         """Wait until all requested changes are complete, then stop the control planes. Raise Violation on a stall."""
         epoch, deadline = 0, 0.0
         while undone := self._undone():
-            if epoch < self.latest.epoch < MOST_EPOCHS:
+            if epoch < self.latest.epoch < MAX_EPOCHS:
                 epoch, deadline = self.latest.epoch, self.world.loop.now + PROGRESS_SECONDS
             if self.world.loop.now > deadline:
                 raise Violation("ROTATED", f"after epoch {self.latest.epoch} this is never done: {', '.join(undone)}")

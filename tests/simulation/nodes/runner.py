@@ -35,7 +35,7 @@ def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *,
     with (
         tempfile.TemporaryDirectory(prefix="agentworld-simulation-", dir=where, ignore_cleanup_errors=True) as folder,
         pytest.MonkeyPatch.context() as patch,
-        listening() as tracebacks,
+        capture_tracebacks() as tracebacks,
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
         world = runner.run(
@@ -69,7 +69,7 @@ class Tracebacks(logging.Handler):
 
 
 @contextmanager
-def listening() -> Iterator[Tracebacks]:
+def capture_tracebacks() -> Iterator[Tracebacks]:
     """Route error logs to a ``Tracebacks`` handler, and suppress all other log output."""
     root, handler = logging.getLogger(), Tracebacks()
     before, level = root.handlers[:], root.level

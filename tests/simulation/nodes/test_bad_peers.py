@@ -19,7 +19,7 @@ from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.block_sync import GET_BLOCKS
 from tests.simulation.nodes import runner
 from tests.simulation.nodes.clients import Client
-from tests.simulation.nodes.oracles import whole
+from tests.simulation.nodes.oracles import wait_for_backfill
 from tests.simulation.nodes.scenario import Scenario
 from tests.simulation.nodes.world import World
 
@@ -38,7 +38,7 @@ def stalls(_honest: RequestHandler) -> RequestHandler:
     return serve
 
 
-def drips(honest: RequestHandler) -> RequestHandler:
+def responds_slowly(honest: RequestHandler) -> RequestHandler:
     async def serve(peer_id: str, question: bytes) -> bytes:
         await asyncio.sleep(JUST_IN_TIME)
         return await honest(peer_id, question)
@@ -58,7 +58,7 @@ def lies(honest: RequestHandler) -> RequestHandler:
     return serve
 
 
-class Losing(World):
+class DiskLossWorld(World):
     """A world in which the gateway loses its disk, and fetches all blocks and their blobs again."""
 
     behaviours: ClassVar[dict[str, Behaviour]]
@@ -79,7 +79,7 @@ class Losing(World):
         machine, began = self.machines["g0"], self.loop.now
         machine.wipe()
         assert await machine.ask(lambda node: node.ledger.wait_height(HEIGHT, seconds=300), seconds=300)
-        await whole(self)
+        await wait_for_backfill(self)
         self.took["blocks"] = self.loop.now - began
         began = self.loop.now
         for height in range(1, HEIGHT + 1):
@@ -94,21 +94,23 @@ async def fetch_blobs(node: Node, height: int) -> None:
     assert (await node.content.fetch(wanted)).keys() == wanted
 
 
-def seconds(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> dict[str, float]:
+def measure_resync(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> dict[str, float]:
     """Return the seconds needed to fetch all blocks and all blobs while the named peers misbehave."""
-    monkeypatch.setattr(runner, "World", Losing)
+    monkeypatch.setattr(runner, "World", DiskLossWorld)
     monkeypatch.setattr(block_sync, "BLOCKS_PER_REQUEST", BLOCKS_PER_REQUEST)
-    monkeypatch.setattr(Losing, "behaviours", behaviours, raising=False)
-    monkeypatch.setattr(Losing, "took", {}, raising=False)
+    monkeypatch.setattr(DiskLossWorld, "behaviours", behaviours, raising=False)
+    monkeypatch.setattr(DiskLossWorld, "took", {}, raising=False)
     outcome = runner.run_seed(0, lambda _drawn: Scenario(clients=0))
     assert outcome.violation is None, outcome.violation
-    return Losing.took
+    return DiskLossWorld.took
 
 
 @pytest.mark.slow
-def test_peers_that_stall_drip_and_lie_cost_a_node_their_patience_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    clean = seconds(monkeypatch)
-    among_bad_ones = seconds(monkeypatch, v0=stalls, v1=drips, v2=lies)
+def test_stalling_slow_and_lying_peers_delay_a_resync_by_less_than_a_request_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clean = measure_resync(monkeypatch)
+    among_bad_ones = measure_resync(monkeypatch, v0=stalls, v1=responds_slowly, v2=lies)
     assert clean.keys() == among_bad_ones.keys() == {"blocks", "blobs"}
     for what in clean:
         # Waiting for even one slow request to finish would take at least nine seconds.

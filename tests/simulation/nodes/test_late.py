@@ -15,7 +15,7 @@ from tests.simulation.nodes.scenario import Scenario
 from tests.simulation.nodes.world import World
 
 
-class Forgetting(World):
+class PruningWorld(World):
     """A world in which all other nodes repeatedly prune the blocks that the stopped gateway is missing."""
 
     cuts: ClassVar[Sequence[int]]
@@ -38,7 +38,7 @@ class Forgetting(World):
                 await asyncio.sleep(0.1)
             type(self).crashes += late.life > life
             assert late.node.ledger.start_height > began + 1
-            late.disk.calm()
+            late.disk.cancel_power_cut()
 
     async def _forget_blocks_after(self, height: int) -> None:
         others = [machine for machine in self.machines.values() if machine.name != "g0"]
@@ -60,10 +60,10 @@ async def is_stored_elsewhere(_first: int, _last: int) -> bool:
 
 
 @pytest.mark.slow
-def test_it_has_the_old_blocks_or_the_new_ones_at_any_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner, "World", Forgetting)
-    monkeypatch.setattr(Forgetting, "cuts", (1000, 1, 2, 4, 7), raising=False)
-    monkeypatch.setattr(Forgetting, "crashes", 0, raising=False)
+def test_gateway_resyncs_from_a_snapshot_despite_power_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "World", PruningWorld)
+    monkeypatch.setattr(PruningWorld, "cuts", (1000, 1, 2, 4, 7), raising=False)
+    monkeypatch.setattr(PruningWorld, "crashes", 0, raising=False)
     outcome = runner.run_seed(0, lambda _drawn: Scenario(clients=0, window=True))
     assert outcome.violation is None, outcome.violation
-    assert Forgetting.crashes > 1
+    assert PruningWorld.crashes > 1

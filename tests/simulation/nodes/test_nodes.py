@@ -41,14 +41,14 @@ REACHED = (
 )
 
 
-def test_whole_nodes_are_safe_and_recover(sim_seed: int) -> None:
+def test_nodes_are_safe_under_faults_and_recover_afterwards(sim_seed: int) -> None:
     run = run_seed(sim_seed)
     if run.violation is not None:
         pytest.fail("\n".join([str(run.violation), *run.lines, SIMULATOR.repeat_command(sim_seed)]), pytrace=False)
 
 
 @pytest.mark.long
-def test_seven_validators_tolerate_two_that_lie_about_everything_at_once() -> None:
+def test_seven_validators_tolerate_two_byzantine_ones() -> None:
     wishes = {"revoke": 1.0, "rotate": 1.0}
     missing = {"evidence", "false checkpoint", "false evidence", "false set", "revoked"}
     for seed in range(2, 12):
@@ -61,7 +61,7 @@ def test_seven_validators_tolerate_two_that_lie_about_everything_at_once() -> No
 
 
 @pytest.mark.long
-def test_the_chaos_reaches_what_only_whole_nodes_do() -> None:
+def test_every_fault_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
     for seed in range(1000, 1100):
         reached += run_seed(seed).reached
@@ -71,7 +71,7 @@ def test_the_chaos_reaches_what_only_whole_nodes_do() -> None:
 
 
 @pytest.mark.slow
-def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
+def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
     code = "from tests.simulation.nodes.runner import run_seed\nfor seed in (3, 5, 8): print(run_seed(seed).digest)\n"
     digests = outputs_by_hash_seed(code)
     assert len(digests) == 1
@@ -80,6 +80,6 @@ def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", few_of(BUGS, 3, 3), ids=lambda bug: bug.slug)
-def test_the_bug_in_a_node_is_found(bug: Bug) -> None:
+def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"

@@ -21,7 +21,7 @@ from agentworld_core.world.modules.module_table import last_beat
 from agentworld_node.ledger.ledger import Ledger
 from tests.simulation.history import History, Mark
 from tests.simulation.kernel import Violation
-from tests.simulation.nodes.alerts import FOLLOWED, Alerting, Coordinator
+from tests.simulation.nodes.alerts import NODE_SETTINGS, Alerting, Coordinator
 from tests.simulation.nodes.clients import Client, HastyClient, TrustingClient
 from tests.simulation.nodes.faults import FAULTS, heal
 from tests.simulation.nodes.governance import Governance
@@ -31,7 +31,7 @@ from tests.simulation.nodes.loop import SimulatedLoop, SimulatedTask
 from tests.simulation.nodes.machine import Machine
 from tests.simulation.nodes.modules import ModuleGovernance
 from tests.simulation.nodes.network import SimulatedHub, SimulatedNetwork
-from tests.simulation.nodes.oracles import Ballots, judge
+from tests.simulation.nodes.oracles import Ballots, run_final_checks
 from tests.simulation.nodes.parties import Parties, validators_of
 from tests.simulation.nodes.scenario import Scenario
 from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material
@@ -79,7 +79,7 @@ class World:
         )
         for name in self.candidates:
             self.material.write_keys(name)
-        self.material.write_settings(FOLLOWED.to_dict())
+        self.material.write_settings(NODE_SETTINGS.to_dict())
         self.hub = SimulatedHub(loop, self.rng("network"), dht=self.rng("dht"))
         self.lease = LeaseService(self.rng("lease"), lambda kind, text: self.note("lease", kind, text))
         self.alerts = Alerting(self)
@@ -114,10 +114,10 @@ class World:
         """Count that a rare state was reached, so that tests can check the simulator's coverage."""
         self.reached[name] += 1
 
-    def fail(self, invariant: str, says: str) -> None:
+    def fail(self, invariant: str, message: str) -> None:
         """Record the first violation, which ends the run."""
         if self.violation is None and not self.over:
-            self.violation = Violation(invariant, says)
+            self.violation = Violation(invariant, message)
             self.note("world", "VIOLATION", str(self.violation))
             self._failed.set()
 
@@ -153,7 +153,7 @@ class World:
         working += [asyncio.create_task(liar.run()) for liar in self.liars.values()]
         operators = () if self.scenario.leaseless else ("operator-1", "operator-2")
         coordinators = [asyncio.create_task(Coordinator(self, name).run()) for name in operators]
-        await self._disturb()
+        await self._inject_faults()
         self.calm = True
         await heal(self)
         self.note("world", "healed", "")
@@ -164,14 +164,14 @@ class World:
             raise Violation("LIVE", f"{self._state()} {RECOVERY_SECONDS:g} s after healing, and actions still wait")
         if isinstance(self.governance, Parties):
             await self.governance.settle()
-        await self._kept_promises()
-        await self._time_passes()
-        await judge(self)
+        await self._wait_for_accepted_actions()
+        await self._wait_for_beat()
+        await run_final_checks(self)
         for coordinator in coordinators:
             if coordinator.done():
                 coordinator.result()
 
-    async def _disturb(self) -> None:
+    async def _inject_faults(self) -> None:
         """Inject random faults, which may overlap, until the chaos phase ends."""
         rng, scenario = self.rng("chaos"), self.scenario
         end = self.loop.now + scenario.chaos_seconds
@@ -184,7 +184,7 @@ class World:
                 self.reach(f"fault {kind}")
                 faults.create_task(FAULTS[kind](self, rng), name=kind)
 
-    async def _kept_promises(self) -> None:
+    async def _wait_for_accepted_actions(self) -> None:
         """Wait for the commit of every action that a node accepted, unless that node has lost its memory since.
 
         A clean stop does not count as a loss of memory.
@@ -204,7 +204,7 @@ class World:
         ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
         return any(ledger.receipt(action_id) is not None for ledger in ledgers)
 
-    async def _time_passes(self) -> None:
+    async def _wait_for_beat(self) -> None:
         """Wait for the next beat, if a module subscribes to beats."""
         ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
         height, deadline = max(ledger.height for ledger in ledgers), self.loop.now + RECOVERY_SECONDS
@@ -215,7 +215,7 @@ class World:
         if max(self.blocks, default=0) > height:
             self.reach("beat in a world at rest")
 
-    async def in_step(self) -> None:
+    async def wait_in_sync(self) -> None:
         """Wait until every node has the highest committed block."""
         deadline = self.loop.now + RECOVERY_SECONDS
         while True:
@@ -234,7 +234,7 @@ class World:
 
     # Reports from machines, clients and networks
 
-    def acknowledge(self, client: str, machine: Machine, receipt: Receipt, *, told: int) -> None:
+    def acknowledge(self, client: str, machine: Machine, receipt: Receipt, *, acknowledged_height: int) -> None:
         """Record and check the acknowledgment of a client's action, which must stay in that block permanently.
 
         ``acknowledged_height`` is the highest block acknowledged to any client when the action was submitted.
@@ -242,14 +242,16 @@ class World:
         self.note(client, "is told", f"by {machine.name}: {receipt.action_id[:8]} is in block {receipt.height}")
         if not receipt.ok:
             self.fail("ACKNOWLEDGED", f"{client}'s action was executed and refused: {receipt.message}")
-        if receipt.height <= told:
-            self.fail("ORDER", f"{client}'s action is in block {receipt.height}, and was made after {told}")
+        if receipt.height <= acknowledged_height:
+            self.fail(
+                "ORDER", f"{client}'s action is in block {receipt.height}, and was made after {acknowledged_height}"
+            )
         self.acknowledged[receipt.action_id] = receipt.height
 
     def prepare(self, machine: Machine, network: SimulatedNetwork) -> None:
         """Wrap the network of a starting node if its validator is a liar."""
         if machine.name in self.liars:
-            self.liars[machine.name].take(network)
+            self.liars[machine.name].wrap_network(network)
 
     def committed(self, machine: Machine, bundle: BlockBundle) -> None:
         """Check that a node commits the same block and the same epochs as all others."""
@@ -260,8 +262,8 @@ class World:
         self.note(machine.name, "commits", f"{text}, {len(bundle.batch.actions)} actions", height=height)
         if machine.node is not None:
             for item in machine.node.ledger.chain.directories[-2:]:
-                found = (item.directory_hash, item.effective_height)
-                if self.epochs.setdefault(item.directory.epoch, found) != found:
+                epoch_entry = (item.directory_hash, item.effective_height)
+                if self.epochs.setdefault(item.directory.epoch, epoch_entry) != epoch_entry:
                     self.fail("EPOCHS", f"{machine.name} has another epoch {item.directory.epoch} than others")
         if bundle.batch.directory is not None and isinstance(self.governance, Parties):
             self.governance.committed(bundle.batch.directory)
