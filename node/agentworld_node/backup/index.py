@@ -35,7 +35,10 @@ class DivergentHistory(NotAvailable):
 
 @dataclass(eq=False, kw_only=True)
 class BucketIndex:
-    """Appends this node's uploaded blocks to the bucket's block index, and never replaces a block that is listed."""
+    """Maintains the block index in the backup bucket, which lists the hashes of the block at each height.
+
+    It appends the blocks that this node has uploaded, and never replaces a block that is already listed.
+    """
 
     ledger: Ledger
     store: ObjectStore
@@ -63,7 +66,10 @@ class BucketIndex:
 
     @property
     def can_append(self) -> bool:
-        """Whether this node can append to the index: it has the last listed block, or block 1 if the index is empty."""
+        """Whether this node has the blocks from which the bucket's block index continues.
+
+        It needs the last listed block, or block 1 if the index is empty. Otherwise appending would leave a gap.
+        """
         return self.ledger.first_height <= max(1, self.height)
 
     async def append_through(self, newest: int) -> None:
@@ -112,7 +118,10 @@ class BucketIndex:
 
     @property
     def has_keys(self) -> bool:
-        """Whether the bucket has the current key backup, which the control plane provides in the node's settings."""
+        """Whether the current encrypted backup of the world's private keys has been uploaded to the bucket.
+
+        The control plane passes that backup to the node in the node's settings.
+        """
         return _key_backup_name(self.settings.content.sealed) in self._uploaded_documents
 
     def _local_rows(self, first: int, last: int) -> Mapping[int, Row]:

@@ -65,7 +65,9 @@ class PrunedHistory:
 
     @property
     def height(self) -> int:
-        """The height of the last pruned block, or 0 if no block is pruned."""
+        """The height up to which blocks are pruned (deleted from disk and kept only in the bucket), or 0 if none
+        are.
+        """
         return self.ledger.retention.archived
 
     async def blocks(self, start: int, *, limit: int) -> tuple[BlockBundle, ...]:
@@ -119,8 +121,8 @@ class PrunedHistory:
     async def check(self, source: BucketSource, height: int) -> BlockBundle:
         """Verify that a pruned block and its events and receipts are intact in the bucket, and return the block.
 
-        On success, the height is removed from ``damage``. Otherwise it is recorded there, and BucketUnavailable is
-        raised.
+        If they are not, this adds the height to ``damage``, the record of damaged heights, and raises
+        BucketUnavailable. A successful check removes the height from that record.
         """
         (bundle,) = await self._read_blocks(source, height, 1)
         try:
@@ -163,7 +165,10 @@ class PrunedHistory:
         return error
 
     def required_spec(self) -> ObjectStoreSpec:
-        """Return the bucket that the World names, or raise BucketUnavailable if it was removed from the World."""
+        """Return the settings of the bucket that holds the pruned blocks.
+
+        Raises BucketUnavailable if the World manifest does not configure a bucket any more.
+        """
         spec = self.bucket.spec()
         if spec is None:
             message = f"is not set, but blocks 1 to {self.height} were pruned to a bucket"

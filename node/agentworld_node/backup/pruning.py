@@ -50,7 +50,7 @@ from agentworld_node.util.aio import sleep_aligned
 log = logging.getLogger(__name__)
 
 POLL_SECONDS = 2.0
-# How often the pruned history is spot-checked while there is nothing to prune, and how soon after a failure.
+# The interval between spot checks of the pruned history while there is nothing to prune, and after a failure.
 CHECK_SECONDS = 60.0
 RETRY_SECONDS = 10.0
 CHECK_TIMEOUT_SECONDS = 60.0
@@ -59,7 +59,10 @@ CONCURRENT_BLOCKS = 4
 
 @dataclass(eq=False, kw_only=True)
 class Pruner:
-    """Prunes a storage node's ledger, and keeps checking that the bucket still has the pruned blocks."""
+    """Frees disk space by deleting (pruning) old blocks after verifying that the backup bucket has them.
+
+    It also keeps checking that the bucket still has the pruned blocks.
+    """
 
     ledger: Ledger
     bucket: BucketUploader
@@ -75,13 +78,21 @@ class Pruner:
 
     @property
     def unavailable_blocks(self) -> int:
-        """The number of blocks that a storage node has neither on disk nor in a working bucket."""
+        """The number of old blocks that this node should serve, but has neither on disk nor in a working bucket.
+
+        This is 0 unless the node has the role ``storage``, which requires it to keep the whole history.
+        """
         if not self.ledger.retention.keeps_history:
             return 0
         return self.ledger.first_height - 1 - (self.pruned.height if self.is_intact else 0)
 
     def lowest_needed(self) -> int:
-        """Return the lowest height that a storage node must have on disk."""
+        """Return the lowest height that a storage node must have on disk, and so must fetch from peers if it is
+        missing.
+
+        This is 1 if pruning is disabled, and otherwise the height after the last pruned block. Until a new node has
+        learned that height from the bucket, this is the first block that it already has.
+        """
         if not self.is_enabled:
             return 1
         if self.pruned.height or self._has_checked:
@@ -108,7 +119,10 @@ class Pruner:
         return 0.0 if has_work else CHECK_SECONDS
 
     def _is_missing_history(self) -> bool:
-        """Return whether some blocks below the ledger's first height are not known to be pruned, as on a new node."""
+        """Return whether pruning is enabled, and some old blocks are neither on disk nor known to be pruned.
+
+        This is the case on a new node that has started from a snapshot.
+        """
         return self.is_enabled and self.ledger.first_height - 1 > self.pruned.height
 
     async def _run_once(self) -> None:
@@ -127,7 +141,10 @@ class Pruner:
             self.bucket.pruning_problem = ""
 
     async def _check_and_prune(self) -> None:
-        """Check the pruned history, then verify and prune one page after another until no page can be pruned."""
+        """Spot-check the blocks that are already pruned, and then prune as many further blocks as possible.
+
+        Blocks are verified in the bucket and deleted from disk in units of 256, one page of the bucket's block index.
+        """
         spec = self.pruned.required_spec()
         checksums = spec == self.bucket.checksum_required_spec
         with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
@@ -151,7 +168,10 @@ class Pruner:
                 log.info("pruned the blocks up to %d, which are verified in the bucket", first + PAGE_ROWS - 1)
 
     def _next_page(self) -> int | None:
-        """Return the first height of the next index page whose blocks can be pruned now, or None if there is none."""
+        """Return the first height of the next 256 blocks (one page of the bucket's index) that can be pruned now.
+
+        Returns None if the node still needs one of these blocks, or if pruning is disabled or has to wait.
+        """
         if not self.is_enabled or self._is_missing_history() or self.bucket.problem:
             return None
         first = first_on_page(self.ledger.first_height)
@@ -198,7 +218,11 @@ class Pruner:
                 raise _divergent_history_error(height)
 
     async def _repair_index(self, store: ObjectStore, height: int) -> None:
-        """Restore the index page of a pruned block from its verified copy, if the page is incomplete or corrupt."""
+        """Repair the page of the bucket's block index that lists a pruned block, if it is incomplete or corrupt.
+
+        The page is restored from the copy under ``verified/``, which was written before its blocks were pruned. Raises
+        BucketUnavailable if that copy is missing.
+        """
         verified = await self._verified_rows(store, height)
         if not verified:
             name = verified_page_name(self.ledger.genesis_hash, height)
@@ -212,7 +236,10 @@ class Pruner:
             await _ensure_object(store, name, encode_page(verified))
 
     async def _verified_rows(self, store: ObjectStore, height: int) -> Sequence[Row]:
-        """Return the rows of the verified copy of the page that contains ``height``; empty if there is no full copy."""
+        """Return the rows of the index page that lists ``height``, from the copy that was saved before pruning.
+
+        The result is empty if the bucket has no complete copy of that page under ``verified/``.
+        """
         rows = await _read_rows(store, verified_page_name(self.ledger.genesis_hash, height))
         return rows if len(rows) == PAGE_ROWS else ()
 
@@ -285,7 +312,7 @@ async def _read_rows(store: ObjectStore, name: str) -> list[Row]:
 
 
 async def _ensure_object(store: ObjectStore, name: str, data: bytes) -> None:
-    """Return once the bucket has returned exactly these bytes, uploading them first if necessary."""
+    """Make sure that the bucket's object ``name`` reads back as exactly ``data``, uploading it if necessary."""
     if await _has_object(store, name, data):
         return
     await store.put(name, data)

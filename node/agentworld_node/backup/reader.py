@@ -39,7 +39,10 @@ class BucketReader:
     _retry_at: float = 0.0
 
     def configured_source(self) -> RestoreSpec:
-        """Return the bucket that the World configures, and the last height to read from it, if limited."""
+        """Return the bucket to read from, as configured in the World manifest.
+
+        The result can also limit the height up to which blocks are read. The world's own bucket has no such limit.
+        """
         return RestoreSpec(from_=self.settings.content.storage.object_store)
 
     def spec(self) -> ObjectStoreSpec | None:

@@ -52,15 +52,21 @@ class BucketUploader(BucketReader):
     restore_bucket: BucketReader | None = None
     """The bucket from which the world was restored, if that is a different one."""
     scanned_spec: ObjectStoreSpec | None = None
-    """The bucket for which the last full scan has finished. It has all of this node's blobs except for new blocks."""
+    """The bucket that was last compared with all of this node's blobs.
+
+    It has them all, except for those of new blocks.
+    """
     checksum_required_spec: ObjectStoreSpec | None = None
     """The bucket that has rejected an upload without a checksum. Further uploads to it include checksums."""
     complete_ms: int = 0
     """The Unix time at which the bucket was last known to have all of this node's data, or 0 if it never was."""
     has_keys: bool = False
-    """Whether the bucket also has the current key backup."""
+    """Whether the bucket has the current encrypted backup of the world's private keys."""
     pruning_problem: str = ""
-    """Why the pruner cannot rely on the bucket. While it is set, the bucket does not count as a complete copy."""
+    """The error that has suspended the pruning of old blocks to the bucket, or an empty string.
+
+    While it is set, the bucket does not count as a complete copy of the ledger.
+    """
 
     def __post_init__(self) -> None:
         self._started_ms = unix_ms()
@@ -79,7 +85,10 @@ class BucketUploader(BucketReader):
 
     @property
     def uploaded_height(self) -> int:
-        """The last of this node's blocks that the bucket lists. Unlike ``height``, it is never ahead of the ledger."""
+        """The height of the newest block that is both in this node's ledger and listed in the bucket's index.
+
+        ``height`` can be greater, because other nodes upload to the same bucket and may be ahead of this one.
+        """
         return min(self._uploaded, self.height)
 
     @property
@@ -187,9 +196,10 @@ class BucketUploader(BucketReader):
             yield BucketIndex(ledger=self.ledger, store=store, settings=self.settings)
 
     async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
-        """Upload new blocks, and run the periodic full scan in between, until the World configures another bucket.
+        """Keep uploading new blocks to the bucket ``spec``, until the World manifest configures another bucket.
 
-        Returns after a connectivity check if the ledger has no blocks yet.
+        In between, this periodically compares all local blobs with the bucket, and uploads the missing ones. If the
+        ledger has no blocks yet, it only checks that the bucket is reachable, and returns.
         """
         next_scan_at, scan = time.monotonic(), None
         with self._open_index(spec) as index:
@@ -253,8 +263,9 @@ class BucketUploader(BucketReader):
     async def _scan_missing_blobs(self, store: ObjectStore) -> AsyncIterator[list[str]]:
         """Yield the ids of this node's blobs that are missing from the bucket, in small batches.
 
-        Each hash prefix yields at least one batch, even an empty one, so that the caller can upload new blocks in
-        between. The scan starts at a random prefix, so that nodes that start together share the work.
+        The ids are compared in groups that share their first two hexadecimal digits. Each group yields at least one
+        batch, even an empty one, so that the caller can upload new blocks in between. The scan starts at a random
+        group, so that nodes that start together share the work.
         """
         start_prefix = f"{random.randrange(256):02x}"  # noqa: S311 - not used for security
         all_ids = itertools.chain(
