@@ -41,7 +41,7 @@ async def import_archive(
 ) -> VerificationReport:
     """Import an archive into a new data directory, and return the verification report.
 
-    Raises ArchiveDamaged if the archive is invalid, FolderLocked if another import into the same directory is running,
+    Raises ArchiveDamaged if the archive is invalid, DataDirLocked if another import into the same directory is running,
     and the errors of ``import_world``. The data directory is not created in these cases.
     """
     target = _check_target(data_dir)  # fail before the archive is read

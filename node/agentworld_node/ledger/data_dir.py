@@ -58,8 +58,9 @@ class DataDir:
         ``force_check`` runs the full integrity check of the world database first. ``reset_votes`` starts with an empty
         vote database, and keeps the old file next to it.
 
-        Raises FolderLocked if another process has the directory open, InvalidField if it holds a world with a different
-        genesis, VotesMissing if the vote database is missing or damaged, and the errors of opening the databases.
+        Raises DataDirLocked if another process has the directory open, InvalidField if it holds a world with a
+        different genesis, VotesMissing if the vote database is missing or damaged, and the errors of opening the
+        databases.
         """
         progress = progress or StartupProgress()
         with typed_errors("opening the data folder", path):
@@ -147,7 +148,7 @@ def read_stopped_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterat
     """Yield the world database of a stopped node read-only, and prevent the node from starting meanwhile.
 
     This writes nothing, so it works on read-only media. Raises NotFound if the path is not a node's data directory, and
-    FolderLocked if the node is running.
+    DataDirLocked if the node is running.
     """
     check_data_dir(path)
     with contextlib.ExitStack() as stack:

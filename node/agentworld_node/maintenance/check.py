@@ -81,7 +81,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     """Verify the data directory of a stopped node, or a copy of one, and return a report.
 
     This writes nothing, so it works on read-only media. Damage to the databases is reported, not raised. Raises
-    NotFound if the path is not a data directory, FolderLocked if its node is running, and other errors of opening it.
+    NotFound if the path is not a data directory, DataDirLocked if its node is running, and other errors of opening it.
     """
     try:
         with read_stopped_world(path, files=files) as world:

@@ -220,7 +220,7 @@ def write_durably(files: FileSystem, path: Path, data: bytes, *, temporary: Path
 def take_lock(lock: Callable[[Path], File], path: Path, *, activity: str) -> File:
     """Lock a file with the function ``lock``, and return the held lock.
 
-    Raises FolderLocked if another process holds it. ``activity`` completes the message "another process ...".
+    Raises DataDirLocked if another process holds it. ``activity`` completes the message "another process ...".
     """
     try:
         return lock(path)

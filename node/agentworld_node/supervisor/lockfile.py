@@ -89,7 +89,7 @@ class SupervisorLock:
         self._descriptor = descriptor
 
     def check(self, marker: Path) -> None:
-        """Raise FolderGone if the world directory is no longer the one that was locked.
+        """Raise WorldDirDeleted if the world directory is no longer the one that was locked.
 
         ``marker`` is a file that exists as long as the directory does. If it is still there and only the lock file was
         deleted, the lock is created and taken again.

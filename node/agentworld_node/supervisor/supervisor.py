@@ -396,7 +396,7 @@ class Supervisor:
             await self._poller.close()
 
     async def _check_world_dir(self, fleet: Fleet) -> None:
-        """Raise FolderGone if the world directory has been deleted, moved or replaced.
+        """Raise WorldDirDeleted if the world directory has been deleted, moved or replaced.
 
         If only single files are missing, recreate the lock file and the stored manifests.
         """

@@ -12,6 +12,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
+from tests.unit.node.maintenance.data_dirs import files_below
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld, eventually
 from tests.unit.node.storage.damage import flip_blob, lose_blob
