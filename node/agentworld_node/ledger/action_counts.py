@@ -1,4 +1,4 @@
-"""Cached counts of the actions and refused actions in ranges of blocks, for the timeline."""
+"""Cached counts of the actions and refused actions in ranges of blocks, for summaries of a world's activity."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Counts = tuple[int, int]
 
 
 class _PrunedError(Exception):
-    """Blocks of a span were pruned while it was read, so its counts must not be cached."""
+    """Blocks were deleted while their actions were being counted, so the incomplete count must not be cached."""
 
     def __init__(self, counts: Counts):
         super().__init__()

@@ -40,7 +40,7 @@ node's ledger started, either 1 or the height of a snapshot; the node has not ex
 """
 
 ARCHIVED = "archived"
-"""The key of the fact with the height up to which this or another node has verified the blocks in the bucket."""
+"""A key in the ``facts`` table. Its value is the height up to which blocks are verified to be in the backup bucket."""
 
 BUNDLE_PREFIX = b"\x84" + cbor2.dumps(BlockBundle.SCHEMA_NUMBER)  # type: ignore[attr-defined]
 """The bytes that precede the encoded block, batch and certificate in the encoding of a BlockBundle."""
@@ -104,10 +104,11 @@ def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], r
 
 
 def find_later_successes(world: WorldFile, receipts: Sequence[Receipt]) -> set[str]:
-    """Return the ids of the actions that are refused in ``receipts``, but are indexed with a later success.
+    """Return the ids of the actions that ``receipts`` shows as refused, but that succeeded in a later stored block.
 
-    A refused action of an unregistered actor keeps its nonce, so it can succeed later. Backfill and repair store the
-    earlier block after the later one, and its refusal must not replace the success in the index.
+    An action of an unregistered actor is refused without using up its nonce, so the same action can succeed later.
+    Backfill and repair store old blocks after newer ones. The caller uses the result to keep such an old refusal from
+    replacing the success in the receipt index.
     """
     refused = {item.action_id: (item.height, item.position) for item in receipts if not item.ok}
     locations = world.locate_actions(refused)

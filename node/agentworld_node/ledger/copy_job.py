@@ -1,8 +1,9 @@
-"""Resumable bulk copies into a world database: the steps that the migration and the salvage have in common.
+"""Resumable bulk copies into a world database, the SQLite file that holds a node's blocks.
 
-Both jobs take time in proportion to the history, and the process may be killed at any point. Each step therefore works
-in batches, and commits its position in the same transaction as the batch. The source may be damaged, so a job ends by
-dropping incomplete blocks and choosing a range of blocks from which the node can start.
+Two jobs share these steps: the migration of an old data directory, and the salvage of a damaged database. Both take
+time in proportion to the history, and the process may be killed at any point. Each step therefore works in batches, and
+commits its position in the same transaction as the batch. The source may be damaged, so a job ends by dropping
+incomplete blocks and choosing a range of blocks from which the node can start.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ BLOCK_PREFIX = b"\x96\x0d"
 
 @dataclass(frozen=True)
 class CopyJob:
-    """A migration or a salvage in progress: the database that it fills, its saved position and its progress."""
+    """A resumable copy into a world database, either from an old data format or from a damaged database.
+
+    ``world`` is the database that the job fills, and ``position`` records where to resume if the process is killed.
+    """
 
     name: str
     world: WorldFile
@@ -57,7 +61,9 @@ class CopyJob:
 
     @contextmanager
     def batch(self, **position: object) -> Iterator[None]:
-        """Run the block in one transaction that also saves the job's resume position, and then checkpoint."""
+        """Run the ``with`` body in one transaction that also saves where the job resumes, and then checkpoint the
+        WAL.
+        """
         with self.world.transaction():
             yield
             self.position.save(**position)
@@ -107,12 +113,12 @@ def delete_incomplete_blocks(job: CopyJob) -> None:
 def select_usable_range(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
     """Choose the range of copied blocks that the node continues with, and delete the rows above it.
 
-    The range is the highest contiguous run of blocks from which a node can start: one that begins at height 1, or
-    contains a complete snapshot. If there is no such run, the highest run is kept. Snapshots with missing blobs are
-    first marked as incomplete.
+    A copy from a damaged source can have gaps. This picks the highest contiguous run of blocks from which a node can
+    start: one that begins at height 1, or contains a complete snapshot. If there is no such run, the highest run is
+    kept. Snapshots with missing blobs are first marked as incomplete.
 
-    ``lowest`` is the node's previous first height, and ``begun_at`` lists the heights at which it started from a
-    snapshot. Both are adjusted to the chosen range and stored.
+    ``lowest`` is the height of the oldest block that the node had before the copy. ``begun_at`` lists the heights at
+    which it started from a snapshot. Both are adjusted to the chosen range and stored.
     """
     with world.transaction():
         for height in world.snapshots():
@@ -166,7 +172,10 @@ def readable_rows(damaged: Path, table: str, key_column: str, *, after: int) -> 
 
 @contextmanager
 def skip_if_unreadable(description: str) -> Iterator[None]:
-    """Log and suppress an Unreadable error, so that a copy job continues without the described part."""
+    """Log and suppress the error of a damaged SQLite file, so that a copy continues without the unreadable part.
+
+    ``description`` names that part in the log message.
+    """
     try:
         yield
     except format_v1.Unreadable as error:

@@ -117,9 +117,10 @@ class DataDir:
 
 
 def read_world(path: Path, *, exclusive: bool = False) -> WorldFile:
-    """Open the world database of a data directory read-only.
+    """Open the database that holds a data directory's blocks, read-only.
 
-    A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
+    A directory in the format of earlier releases (format 1) is converted into a temporary database. Pass ``exclusive``
+    if no node can be writing meanwhile; SQLite then creates no files next to the database.
     """
     if (path / WORLD_DB).exists() and not needs_migration(path):
         return WorldFile.open_read_only(path / WORLD_DB, exclusive=exclusive)
@@ -129,9 +130,10 @@ def read_world(path: Path, *, exclusive: bool = False) -> WorldFile:
 
 
 def read_votes(path: Path, *, exclusive: bool = False) -> VotesFile:
-    """Open the vote database of a data directory read-only. Raises VotesMissing if it is missing or damaged.
+    """Open the database of a validator's signed votes read-only. Raises VotesMissing if it is missing or damaged.
 
-    A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
+    A directory in the format of earlier releases (format 1) is converted into a temporary database. Pass ``exclusive``
+    if no node can be writing meanwhile; SQLite then creates no files next to the database.
     """
     if needs_migration(path):
         votes = VotesFile.temporary()
@@ -173,7 +175,7 @@ def find_data_dir(path: Path) -> Path:
 
 
 def _block_data_bytes(data_dir: Path) -> int:
-    """Return the size of the files that hold a data directory's blocks, in either format."""
+    """Return the size of the files that hold a data directory's blocks, in the current or the earlier disk format."""
     files = (item for name in ("world.sqlite*", "log/*.wal") for item in data_dir.glob(name))
     return sum(item.stat().st_size for item in files)
 

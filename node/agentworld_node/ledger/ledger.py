@@ -106,7 +106,7 @@ MAX_CACHED_RECEIPT_BYTES = 4 * 1024 * 1024
 SMALL_BLOCK_ACTIONS = 64
 """A block with at most this many actions is written within a few milliseconds, so the event loop may write it."""
 SMALL_MESSAGE_BYTES = 64 * 1024
-"""The same limit for a signed vote or proposal, including the block that is stored with it."""
+"""A signed vote or proposal up to this size, including its block, is written fast enough for the event loop."""
 
 # The encoding of a Blocks message up to the header of its list.
 _BLOCKS_PREFIX = encode(Blocks(()))[:-1]
@@ -150,8 +150,9 @@ class Ledger:
         self.durable_votes = votes_above(data_dir.votes, chain.height)
         self.vote_record = data_dir.votes.record()
         self.highest_voted_height = data_dir.votes.highest
-        """The greatest height that this node had signed for at startup. It must not vote until it has all earlier
-        blocks.
+        """The greatest height at which this node had signed a vote or proposal before it started.
+
+        The node must not vote until it has all blocks below this height.
         """
         self._is_verified = is_verified
         self._commit_lock = asyncio.Lock()
@@ -171,7 +172,11 @@ class Ledger:
         data_dir.world.on_damaged = self.fail  # the next start salvages the readable data
         self._rekey: tuple[int, Directory] | None = None
         self.is_replaced_by: Callable[[Directory, int], bool] = lambda _directory, _height: False
-        """Return whether a membership directory replaces this node, although the node can still vote at a height."""
+        """Return whether a rekey's membership directory would replace this node although its key is valid at a height.
+
+        A rekey is only meant for validators that have lost their keys, so the ledger refuses a block with such a
+        directory.
+        """
         self.retention = Retention(
             data_dir.world,
             self.persistence,
@@ -239,15 +244,19 @@ class Ledger:
             raise
 
     def schedule_rekey(self, height: int, directory: Directory) -> None:
-        """Schedule a rekey: once the head is at ``height``, this membership directory governs the next block.
+        """Schedule a rekey, in which a new membership directory replaces validators whose keys are lost.
 
-        Governance signs such a directory to replace validators whose keys are lost.
+        The world's governance keys have signed ``directory``. Once the ledger is at ``height``, it applies from the
+        next block on.
         """
         self._rekey = (height, directory)
         self.chain = self._with_scheduled_rekey(self.chain)
 
     def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
-        """Apply the scheduled rekey to a chain whose head is at the rekey's height. Return others unchanged."""
+        """Return the chain with its validators replaced, if ``schedule_rekey`` has set that up for the chain's height.
+
+        At any other height, the chain is returned unchanged.
+        """
         return with_rekey(chain, self._rekey[1]) if self._rekey and chain.height == self._rekey[0] else chain
 
     @property
@@ -325,7 +334,10 @@ class Ledger:
     # Queries
 
     def directory_at(self, height: int) -> Directory:
-        """Return the membership directory that is active at a height. Raises NotFound if that is not final yet."""
+        """Return the membership directory that is active at a height.
+
+        Raises NotFound if the height is below 1, or so far ahead that a future block may still change its directory.
+        """
         return self.chain.directory_at(height)
 
     def block(self, height: int) -> WorldBlock | None:
@@ -505,9 +517,9 @@ class Ledger:
         return unreadable_ids
 
     def _needed_at(self, height: int) -> list[str]:
-        """Return the content ids that must be stored for the block at a height.
+        """Return the content ids of the blobs that this node must have for the block at a height.
 
-        For the first block, this includes the genesis and all membership directories.
+        For the oldest block on this node, they include the genesis and all membership directories.
         """
         row = self._row_at(height)
         if row is None:
@@ -573,7 +585,10 @@ class Ledger:
         return block | {"events": list(block["events"])}
 
     def lazy_block_events(self, height: int) -> dict[str, Any]:
-        """Return ``block_events`` with an iterator as ``events``, which reads and decodes them as it advances."""
+        """Return a committed block and its events as a JSON document whose ``events`` field is an iterator.
+
+        This is like ``block_events``, but the events are only read and decoded as the iterator advances.
+        """
         bundle = self.bundle(height)
         if bundle is None:
             raise NotFound("is not committed here", field="height", value=height)
@@ -585,8 +600,8 @@ class Ledger:
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
-        This only consults the event index, and can return false positives. Raises NotFound if ``start`` is below this
-        node's first block.
+        ``keys`` holds the event names and the agent ids to search for. This only consults the event index, and can
+        return false positives. Raises NotFound if ``start`` is below the oldest block on this node.
         """
         heights = self._world.heights_with(keys, start, end, limit=limit)
         self._check_not_pruned(start)  # checked after the query, because blocks may be pruned while it runs
@@ -690,8 +705,9 @@ class Ledger:
     async def add(self, bundle: BlockBundle, links: ChainLinks) -> None:
         """Commit the next block without executing it. Do nothing if it is not the next block.
 
-        The caller has verified the block, which produced ``links``, the chain after it. The caller has also stored its
-        execution results, and its snapshot unless no peer retains that. Raises BlobNotFound if a result is missing.
+        This is for nodes that store blocks but keep no world state. The caller must have verified the block, and passes
+        the resulting chain head as ``links``. It must also have stored the block's events and receipts, and its
+        snapshot if a peer still has that. Raises BlobNotFound if the events or receipts are missing.
         """
         await asyncio.shield(start_shared_task(self._add(bundle, links), name="commit"))
 
@@ -778,9 +794,10 @@ class Ledger:
             self.retention.first = first
 
     async def store_vote(self, vote: Vote, lock: LockedValue | None) -> None:
-        """Store a signed vote durably, with the lock that it is based on.
+        """Store a signed vote durably. The vote may be sent only after this returns.
 
-        The vote may be sent only after this returns.
+        ``lock`` is the proposal to which consensus has locked this validator, if any. It is stored with the vote, so
+        that it survives a restart.
         """
         await self._store_signed(encode_vote(vote, lock))
 
@@ -789,7 +806,11 @@ class Ledger:
         await self._store_signed(encode_proposal(body))
 
     async def mark_vote_record(self, *, is_complete: bool, height: int) -> None:
-        """Store the outcome of the vote recovery for the next start."""
+        """Record durably whether the vote database holds everything that this validator has signed.
+
+        A validator that may have lost votes marks it as incomplete, and recovers them from the other members. It then
+        marks it as complete from ``height`` on. The next start reads the mark, so an interrupted recovery is repeated.
+        """
         async with self._vote_marker_lock:
             await self.persistence.write(
                 lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True

@@ -1,8 +1,8 @@
-"""Migrate a format 1 data directory to the current format.
+"""Migrate a data directory from the disk format of earlier releases (format 1) to the current SQLite databases.
 
-The migration copies the votes, then the blobs, and then the index and the block log. Each pack file is deleted as soon
-as its blobs are durable in the world database, so little extra disk space is needed. The other old files are deleted
-only at the end. Every step that grows with the history saves its position, so a killed process resumes where it
+The migration copies the votes, then the blobs, and then the index and the block log. Each pack file of blobs is deleted
+as soon as its content is durable in the world database, so little extra disk space is needed. The other old files are
+deleted only at the end. Every step that grows with the history saves its position, so a killed process resumes where it
 stopped.
 """
 
@@ -121,14 +121,21 @@ def copy_v1_votes(data_dir: Path, votes: VotesFile) -> None:
 
 
 def _is_vote_log_lost(data_dir: Path) -> bool:
-    """Return whether a format 1 directory without a vote log may once have had one."""
+    """Return whether the vote log of an old (format 1) data directory may have been lost, given that it is absent.
+
+    The alternative is that the node never created one. The log counts as lost if the block log records its creation, or
+    if the block log is missing too although the node has stored blobs.
+    """
     if not format_v1.segments(data_dir, format_v1.LOG) and format_v1.blob_locations(data_dir):
         return True  # the node has stored blobs, and the block log that would tell is lost too
     return any(record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(data_dir, format_v1.LOG))
 
 
 def _legacy_identity(data_dir: Path) -> str:
-    """Return a hash that changes if the format 1 log or index is replaced, or an old release writes to it."""
+    """Return a hash that identifies the old (format 1) block log and index, to tell whether a migration can resume.
+
+    The hash changes if these files are replaced, or if an earlier release writes to them.
+    """
     paths = [*format_v1.segments(data_dir, format_v1.LOG), data_dir / format_v1.INDEX]
     return content_id(" ".join(LOCAL_FILES.identity(path) for path in paths if path.exists()).encode())
 
@@ -167,7 +174,11 @@ def _import_blobs(location: Path, world: WorldFile) -> None:
 
 
 def _group_by_block(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[Sequence[str]]:
-    """Group content ids for storage: a block with its parts that directly follow it, and any other blob alone."""
+    """Split content ids into groups of blobs that are compressed and stored together.
+
+    A block forms one group with the blobs that directly follow it and belong to it. Any other blob is a group of its
+    own.
+    """
     group: list[str] = []
     for blob_hash in blob_hashes:
         if group and _belongs_to_block(blob_hash, group[0], data):
@@ -207,11 +218,15 @@ def _import_blocks(data_dir: Path, job: CopyJob) -> None:
 
 @dataclass
 class _LogScan:
-    """The state of the scan of the format 1 block log. It is saved as JSON, by field name, after each segment.
+    """The progress of a migration through the old (format 1) block log.
 
-    ``segments`` counts the finished segments. ``lowest`` is the lowest height of any block, and ``last`` the height of
-    the latest commit. ``begun_at`` lists the heights at which the node started from a snapshot. ``may_begin`` is set
-    while the next commit may be such a start, and ``has_start`` once a LOG_START record was seen.
+    It is saved as JSON, by field name, after each segment file of the log.
+
+    - ``segments`` counts the finished segment files.
+    - ``lowest`` is the lowest height of any block, and ``last`` the height of the latest commit.
+    - ``begun_at`` lists the heights at which the node started from a snapshot.
+    - ``may_begin`` is set while the next commit in the log may be such a start.
+    - ``has_start`` is set once the scan has seen a LOG_START record, which announces such a start.
     """
 
     segments: int = 0

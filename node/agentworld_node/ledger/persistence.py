@@ -155,7 +155,10 @@ class Persistence:
             self.fail(error)
 
     def update_full_flag(self) -> None:
-        """Clear the ``full`` flag, or set it if the world database has reached ``max_bytes``."""
+        """Recompute ``full``, the flag that makes the node refuse new work for lack of space.
+
+        It is set if the world database has reached its size limit (``max_bytes``), and cleared otherwise.
+        """
         full = 0 < self.max_bytes <= self._data_dir.world.used_bytes
         if full and not self.full:
             log.error("the data folder has reached spec.storage.maxBlobBytes: no new work is taken")

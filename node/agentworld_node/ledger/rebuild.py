@@ -21,11 +21,13 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 log = logging.getLogger(__name__)
 
 VOTED, IN_USE = "voted", "in_use"
-"""Keys in the ``facts`` table.
+"""Keys in the ``facts`` table, which holds the metadata of the world database.
 
-``VOTED`` is set once a vote database exists, so that its loss can be detected. ``IN_USE`` identifies the copy of the
-data directory that a node has open. A clean shutdown empties it, or sets it to "damaged". Any value other than this
-copy's own id triggers an integrity check.
+``VOTED`` is set once a vote database exists, so that its loss can be detected.
+
+``IN_USE`` holds an id of the data directory while a node has it open; a copy of the directory has a different id. A
+clean shutdown empties the value, or sets it to "damaged" if the node has found damage. At startup, another directory's
+id or "damaged" triggers an integrity check.
 """
 
 # Suffixes of the world database's file name: the new file during a rebuild, the same file once it is complete, and the
@@ -103,9 +105,10 @@ def _open_and_check(
 
 
 def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem, progress: StartupProgress) -> None:
-    """Run the steps of the integrity check that an earlier start has not finished.
+    """Check the integrity of the world database, resuming a check that an earlier start has not finished.
 
-    Raises WorldFileDamaged if a step finds damage.
+    With ``is_suspect``, this also verifies that no block is missing in the middle. Raises WorldFileDamaged if it finds
+    damage.
     """
     steps = world.integrity_checks()
     if is_suspect:

@@ -53,7 +53,10 @@ class LogStart:
 
 
 def create_log_start(chain: ChainLinks) -> LogStart:
-    """Return the genesis hash and membership directory references needed to start at the chain's head."""
+    """Return the genesis hash and references to all later membership directories of a chain.
+
+    A node that starts from a snapshot needs these, because it does not have the blocks that introduced the directories.
+    """
     carried = [
         StoredDirectory(item.directory.epoch, content_id(encode(item.directory)), item.effective_height)
         for item in chain.carried[1:]

@@ -67,7 +67,10 @@ class Recovery:
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
 
     def chain_without_state(self) -> ChainState:
-        """Return the chain at the last readable block without a world state, for a node that only stores blocks."""
+        """Return the head of the stored chain, for a node that stores blocks without executing them.
+
+        The result has no world state. If the newest blocks are unreadable, they are dropped first.
+        """
         genesis_chain = chain_from_genesis(self._genesis, sandbox=self._sandbox)
         while True:
             tip = self._world.tip()
@@ -139,6 +142,6 @@ class Recovery:
         return row
 
     def _directories(self) -> list[Directory]:
-        """Return the membership directories that blocks have carried, sorted by epoch."""
+        """Return the membership directories that blocks have introduced since the genesis, oldest first."""
         hashes = [row.hash for row in self._world.directories()]
         return [decode(Directory, self._world.get(item), limit=RECORD_LIMIT) for item in hashes]

@@ -76,7 +76,10 @@ class Retention:
 
     @property
     def oldest_snapshot(self) -> int:
-        """The height of the oldest stored snapshot, complete or not, or 0 if no block may be deleted yet."""
+        """The height of the oldest stored snapshot, complete or not. Only blocks below it may be deleted.
+
+        This is 0 until the world has reached its second snapshot, because a new node needs all blocks until then.
+        """
         complete_heights = self._world.snapshots()
         if not complete_heights or complete_heights[-1] < 2 * self._interval:
             return 0  # until the second snapshot, a new node needs all blocks
@@ -99,7 +102,7 @@ class Retention:
         await self.delete_archived()
 
     async def delete_archived(self) -> None:
-        """Delete the remaining rows and blobs of the blocks that were pruned to the bucket, and shrink the database."""
+        """Finish deleting the blocks that are marked as kept only in the backup bucket, and shrink the database."""
         async with self._history_lock:
             await self._drop_blocks_below(self.archived + 1)
         await self._shrink()
@@ -193,5 +196,5 @@ class Retention:
 
 
 async def _never_stored_elsewhere(_first: int, _last: int) -> bool:
-    """Return False. Until the node installs a real check, no block counts as stored elsewhere."""
+    """Return False, so that no block is deleted. This is the default check of whether a peer has a range of blocks."""
     return False

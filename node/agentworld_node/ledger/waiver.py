@@ -1,4 +1,4 @@
-"""The waiver with which an administrator lets a recovering validator vote without the reports of all members.
+"""A waiver file, with which an administrator lets a validator that has lost its votes resume voting early.
 
 A validator that has lost its vote database asks the other members for its earlier votes, and waits for their reports.
 The waiver ends that wait. It is a file in the data directory, which the running node polls.
@@ -19,9 +19,10 @@ WAIVER = "resume-voting"
 
 
 def create_waiver(data_dir: Path) -> None:
-    """Create the file that lets a recovering validator resume voting without the reports of all members.
+    """Create the file that lets a validator resume voting early after it has lost its vote database.
 
-    Raises NotFound if the path is not a node's data directory, and StateMismatch if its node is not running.
+    Without the file, the validator waits for the other members to report its earlier votes. Raises NotFound if the path
+    is not a node's data directory, and StateMismatch if its node is not running.
     """
     if not _is_node_running(data_dir):
         remedy = "start the node, and repeat this command if its status says that it waits for other members"
@@ -31,12 +32,15 @@ def create_waiver(data_dir: Path) -> None:
 
 
 def has_waiver(data_dir: Path) -> bool:
-    """Return whether an administrator has allowed this validator to resume voting without all vote reports."""
+    """Return whether an administrator has allowed this validator to resume voting early after losing its votes.
+
+    The validator then stops waiting for the other members to report its earlier votes.
+    """
     return (data_dir / WAIVER).exists()
 
 
 def remove_waiver(data_dir: Path) -> None:
-    """Delete the waiver file (the permission to resume voting early), if it exists."""
+    """Delete the file that lets a validator resume voting before it has recovered its lost votes, if it exists."""
     with typed_errors("writing into the data folder", data_dir):
         (data_dir / WAIVER).unlink(missing_ok=True)
 
