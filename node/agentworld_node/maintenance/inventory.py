@@ -161,7 +161,10 @@ class Inventory:
         return expected
 
     def _snapshot_refs(self, block: WorldBlock) -> Iterator[BlobRef]:
-        """Yield the manifest and chunks of a block's snapshot, unless it is older than the retained ones."""
+        """Yield references to the blobs of a block's snapshot: its manifest, and the chunks that the manifest lists.
+
+        Nothing is yielded for an old snapshot that the node does not have to retain.
+        """
         reference, height = block.snapshot_ref, block.height
         # A snapshot after the newest recorded one may still be completed. Its stored blobs are kept, but its absent
         # blobs do not count as missing.

@@ -28,9 +28,10 @@ MAX_NOTE_LENGTH = 200
 
 @dataclass(frozen=True, kw_only=True)
 class PinInfo:
-    """A pin, and the number of blobs that it protects.
+    """A pin, which protects a block, snapshot or blob from deletion, and the number of blobs that it covers.
 
-    ``without_snapshot`` is set if the pinned block has a snapshot that is no longer stored, and so was not pinned.
+    ``without_snapshot`` is set if a pinned block's snapshot had already been deleted, so that the pin does not cover
+    it.
     """
 
     pin: Pin
@@ -66,7 +67,10 @@ def add_pin(path: Path, target: str, *, note: str = "") -> PinInfo:
 
 
 def remove_pin(path: Path, target: str) -> Pin:
-    """Delete a pin by its hash or its block's height, and return it. Raises NotFound if there is no such pin."""
+    """Delete a pin, so that the data that it protects can be deleted again, and return the pin.
+
+    ``target`` is the pinned hash, or the height of the pinned block. Raises NotFound if there is no such pin.
+    """
     with _open_for_writing(path) as world:
         for pin in world.pins():
             if pin.hash == target or (pin.kind == "block" and target == str(pin.height)):
@@ -77,7 +81,7 @@ def remove_pin(path: Path, target: str) -> Pin:
 
 
 def list_pins(path: Path) -> list[PinInfo]:
-    """Return all pins of a data directory, sorted by content id, without modifying the directory."""
+    """Return all pins (protections from deletion) of a data directory, sorted by content id. This writes nothing."""
     check_data_dir(path)
     with read_world(path) as world:
         return [PinInfo(pin=pin, blobs=world.count_pinned(pin.hash)) for pin in world.pins()]

@@ -226,10 +226,10 @@ class _Repairer:
             return None
 
     async def refetch_blocks(self, path: Path, genesis: Genesis, last_height: int, *, files: FileSystem) -> None:
-        """Fetch the lost newest blocks, up to height ``last_height``, from the sources that have them.
+        """Fetch the newest blocks again after they were lost, up to ``last_height``, from the replicas that have them.
 
-        The ledger is opened as at a node's startup, which drops the first unreadable block after the snapshot and all
-        later ones.
+        This opens the ledger as a starting node does. If a block after the last snapshot is unreadable, that drops the
+        block and all later ones, which are then fetched too.
         """
         with self._note_errors("the node cannot start"):
             ledger = Ledger.open(path, genesis, sandbox=self._sandbox, files=files)
@@ -244,9 +244,10 @@ class _Repairer:
                 await ledger.wait_until_idle()
 
     def is_sole_member(self, path: Path, *, files: FileSystem) -> bool:
-        """Return whether the latest membership directory has only one member.
+        """Return whether the world's latest membership directory has only one member.
 
-        Such a validator may start a new vote database safely, because its earlier votes only affect its own blocks.
+        If so, the repair may safely replace a lost vote database with an empty one, because no other validator depends
+        on the lost votes.
         """
         members = 0
         with (
