@@ -88,10 +88,13 @@ class AuditLog:
     def add(
         self, kind: str, about: Mapping[str, str | int], outcome: str, *, reason: str = "", asked_by: str = ""
     ) -> None:
-        """Queue an entry, unless the latest entry with the same ``kind`` and ``about`` has the same outcome.
+        """Queue an audit entry for writing, unless it only repeats the latest outcome for the same subject.
 
-        Refusals count as the same only if they have the same reason code. An entry that exceeds the rate limit or the
-        size of the queue is dropped, and counted in the ``left_out`` field of the next entry of its kind.
+        ``kind`` is the type of the event, and ``about`` identifies its subject. Two refusals count as the same outcome
+        only if ``reason`` starts with the same error code.
+
+        An entry that exceeds the rate limit or the size of the queue is dropped. The ``left_out`` field of the next
+        entry of its kind counts the dropped entries.
         """
         subject, outcome_key = _subject_key(kind, about), _outcome_key(outcome, reason)
         if self._last_outcomes.get(subject) == outcome_key:

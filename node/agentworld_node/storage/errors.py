@@ -29,7 +29,9 @@ class StorageFailed(AgentWorldError):
 
 
 class BucketUnavailable(NotAvailable):
-    """Pruned history cannot be read, because the bucket is unreachable, damaged or no longer configured."""
+    """Old blocks that are kept only in the backup bucket cannot be read: it is unreachable, damaged or not
+    configured.
+    """
 
     code = "bucket_unavailable"
 
@@ -134,7 +136,7 @@ class QueueDamaged(StorageFailed):
 
 
 class TooManyPins(Busy):
-    """A new pin would exceed the limit on the number of pins, or on the number of blobs that they protect."""
+    """A new pin (a protection of data from deletion) would exceed the limit on pins or on protected blobs."""
 
     code = "too_many_pins"
 

@@ -134,10 +134,11 @@ def migration_notice(data_dir: Path) -> str:
 
 
 def install_guard(data_dir: Path, *, files: FileSystem) -> None:
-    """Write the guard that makes earlier releases refuse the data directory, and delete the format 1 files.
+    """Make earlier releases refuse a migrated data directory, and delete the old (format 1) files.
 
-    Call this only once the world database contains all of their data. To an earlier release, the guard looks like a log
-    of a newer format.
+    This writes the *guard*, a file that looks to an earlier release like a log of a newer format. Without it, that
+    release would take the directory for an empty one. Call this only once the world database contains all of the old
+    data.
     """
     path, was_guarded = data_dir / GUARD, _is_guarded(data_dir)
     if not was_guarded:
@@ -177,10 +178,10 @@ def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bo
 
 
 def remove_guard(data_dir: Path, *, files: FileSystem) -> None:
-    """Delete the guard file, if there is one, until the format 1 data next to it has been migrated.
+    """Delete the guard, the file that marks a data directory as migrated and keeps earlier releases out, if it exists.
 
-    This is needed if format 1 files were restored into a migrated directory. With the guard in place, an interrupted
-    migration would look complete.
+    This is needed if old (format 1) files were restored into a migrated directory, which must then be migrated again.
+    With the guard in place, an interrupted migration would look complete.
     """
     if _is_guarded(data_dir):
         files.remove(data_dir / GUARD)
@@ -196,7 +197,10 @@ def _is_guarded(data_dir: Path) -> bool:
 
 
 def segments(data_dir: Path, name: str) -> list[Path]:
-    """Return the segment files of the format 1 log ``name`` in order, excluding the guard file."""
+    """Return the files that make up the old (format 1) write-ahead log ``name``, in order.
+
+    The dummy segment that keeps earlier releases out of a migrated directory is left out.
+    """
     return [
         path
         for path in sorted((data_dir / name).glob("*.wal"))
@@ -217,9 +221,10 @@ def segment_records(path: Path) -> Iterator[Record]:
 
 
 def blob_locations(data_dir: Path) -> list[Path]:
-    """Return the pack files of a format 1 directory, followed by its directories of loose blobs.
+    """Return the places where an old (format 1) data directory stores blobs.
 
-    The order matters: a later record for a blob overrides an earlier one.
+    The pack files, which hold many blobs each, come first. The directories with one file per blob follow. The order
+    matters: a later record for a blob overrides an earlier one.
     """
     packs, loose = (data_dir / _PACKS).glob("*.pack"), (data_dir / BLOBS).glob(_LOOSE_BLOBS)
     return [*sorted(packs), *sorted(loose)]

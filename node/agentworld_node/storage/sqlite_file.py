@@ -52,11 +52,15 @@ class SqliteFile(ABC):
     busy_message: ClassVar[str]
     """The message of the Busy error."""
     busy_timeout_seconds: ClassVar[float]
-    """How long to wait for another process to release its lock."""
+    """The time to wait for another process to release its lock."""
     settings: ClassVar[Sequence[str]]
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
-        """Open or create the database. Read-only and temporary databases pass their own ``uri`` and ``settings``."""
+        """Open or create the database at ``path``.
+
+        ``uri`` overrides the SQLite URI, and ``settings`` the class's PRAGMA settings. Read-only and temporary
+        databases use both.
+        """
         check_sqlite_version()
         self._path = path
         self._uri = uri or path.absolute().as_uri()
@@ -121,7 +125,8 @@ class SqliteFile(ABC):
     def _create_or_check(self, tables: Sequence[str], *, application_id: int, version: int = 0) -> int:
         """Create the tables if the database is empty, and return its format version.
 
-        Raises the subclass's damage error if an existing database has a different ``application_id``.
+        An existing database with a different ``application_id`` is another kind of file. It is reported as damaged,
+        with the error from ``_damage_error``.
         """
         (stored_id,) = self._connection.execute("PRAGMA application_id").fetchone()
         (table_count,) = self._connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
@@ -140,7 +145,7 @@ class SqliteFile(ABC):
         """Return the error to raise if the file is corrupt, or is not the expected kind of database."""
 
     def _run_integrity_check(self) -> None:
-        """Run SQLite's integrity check on the whole file, and raise the subclass's damage error if it fails."""
+        """Run SQLite's integrity check on the whole file, and raise the error from ``_damage_error`` if it fails."""
         verdict = self._connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
         if verdict != "ok":
             raise self._damage_error(verdict)
@@ -211,7 +216,9 @@ class SqliteFile(ABC):
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
-        """Convert SQLite's errors inside the block to StorageFull, Busy, StorageFailed or the damage error."""
+        """Convert SQLite's errors in the ``with`` body to StorageFull, Busy, StorageFailed or an error for a corrupt
+        file.
+        """
         try:
             yield
         except OverflowError as error:

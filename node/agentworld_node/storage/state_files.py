@@ -112,7 +112,10 @@ class StateFiles:
 
 
 def _height_to_evict(heights: Iterable[int]) -> int:
-    """Return the height to evict: the one whose neighbors are closest together. It is never the greatest height."""
+    """Return the cached height to evict, so that the remaining ones stay evenly spread over the history.
+
+    This is the height whose two neighbors are closest together. It is never the greatest height.
+    """
     ordered = [0, *sorted(heights)]
     return ordered[min(range(1, len(ordered) - 1), key=lambda index: ordered[index + 1] - ordered[index - 1])]
 

@@ -25,7 +25,10 @@ CREATE TABLE signed (number INTEGER PRIMARY KEY, height INTEGER NOT NULL, kind T
 """
 VOTE, PROPOSAL = "vote", "proposal"
 _COMPLETE, _INCOMPLETE = "complete", "incomplete"
-"""Kinds of the marker rows. They have height 0, so older releases ignore them."""
+"""The kinds of the rows that record whether this database holds everything that the validator has signed.
+
+These rows have height 0, so older releases ignore them.
+"""
 
 _WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24  # header sizes in SQLite's WAL format, in bytes
 # The last byte of the WAL's magic number, if the checksums use little-endian words.
@@ -72,7 +75,11 @@ class VotesFile(SqliteFile):
             )
 
     def mark(self, *, is_complete: bool, height: int) -> None:
-        """Store a marker that the vote record is incomplete, or that it is complete from ``height`` on."""
+        """Record whether this database holds everything that the validator has signed.
+
+        It is marked as incomplete while the validator recovers lost votes from the other members, and afterwards as
+        complete from ``height`` on.
+        """
         marker = SignedMessage(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big"))
         with self._transaction() as connection:
             connection.execute("DELETE FROM signed WHERE kind = ?", (_INCOMPLETE,))
@@ -90,7 +97,10 @@ class VotesFile(SqliteFile):
         return int(height)
 
     def record(self) -> VoteRecord:
-        """Return a summary of the stored votes. The record is incomplete if it is empty, or marked as incomplete."""
+        """Return the range of heights of the stored votes, and whether none of the validator's votes can be missing.
+
+        Votes may be missing if the database is empty, or if ``mark`` has flagged it as incomplete.
+        """
         ((lowest,),) = self._rows("SELECT COALESCE(MIN(height), 0) FROM signed WHERE height > 0")
         kinds = {kind for (kind,) in self._rows("SELECT DISTINCT kind FROM signed")}
         markers = self._rows("SELECT message FROM signed WHERE kind = ?", _COMPLETE)

@@ -198,7 +198,11 @@ class WorldFile(SqliteFile):
     )
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
-        """Open or create the database. Read-only and temporary databases pass their own ``uri`` and ``settings``."""
+        """Open or create the database at ``path``.
+
+        ``uri`` overrides the SQLite URI, and ``settings`` the class's PRAGMA settings. Read-only and temporary
+        databases use both.
+        """
         self._reader: sqlite3.Connection | None = None
         self._reader_lock = threading.RLock()
         self._writer_thread = 0  # the id of the thread that is in a transaction, or 0
@@ -439,9 +443,9 @@ class WorldFile(SqliteFile):
         return [blob_hash for blob_hash, _ in identified]
 
     def put_groups(self, groups: Iterable[Sequence[str]], data: Mapping[str, bytes]) -> None:
-        """Store groups of blobs, each group in one content row. None of the blobs may be stored already.
+        """Store groups of blobs, compressing each group together as one row of the ``content`` table.
 
-        ``groups`` lists content ids, and ``data`` maps them to their bytes.
+        ``groups`` lists content ids, and ``data`` maps them to their bytes. None of the blobs may be stored already.
         """
         content, shares, blobs = [], [], []
         with self.transaction() as connection:
@@ -624,8 +628,8 @@ class WorldFile(SqliteFile):
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
-        The result can include false positives: fingerprints can collide, and a block without an index entry always
-        matches.
+        ``keys`` holds the event names and the agent ids to search for. The result can include false positives: the
+        event index stores only short hashes of the keys, and a block without an index entry always matches.
         """
         query, fingerprints = "SELECT height FROM blocks", list[bytes]()
         for table, names in zip(("kinds", "agents"), keys, strict=True):
@@ -657,7 +661,7 @@ class WorldFile(SqliteFile):
             self._write("INSERT OR IGNORE INTO directories VALUES (?, ?, ?)", [(row.epoch, _key(row.hash), row[2])])
 
     def directories(self) -> list[DirectoryRow]:
-        """Return the rows of the membership directories that blocks have carried, sorted by epoch."""
+        """Return the rows of the membership directories that blocks have introduced since the genesis, oldest first."""
         rows = self._rows("SELECT * FROM directories ORDER BY epoch")
         return [DirectoryRow(epoch, key.hex(), height) for epoch, key, height in rows]
 
@@ -701,7 +705,7 @@ class WorldFile(SqliteFile):
             self._write("DELETE FROM pins WHERE hash = ?", [(_key(blob_hash),)])
 
     def pins(self) -> list[Pin]:
-        """Return all pins, sorted by content id."""
+        """Return all pins, with which administrators protect blobs from deletion, sorted by content id."""
         return [Pin(key.hex(), *rest) for key, *rest in self._rows("SELECT * FROM pins ORDER BY hash")]
 
     def pinned(self) -> Iterator[BlobRef]:
