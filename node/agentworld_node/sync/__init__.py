@@ -1,1 +1,1 @@
-"""Synchronization between nodes: blocks, snapshots, blobs and signed sets, and the discovery of peers."""
+"""Peer discovery, and the synchronization of blocks, snapshots, blobs, key revocations and evidence between nodes."""

@@ -71,9 +71,10 @@ MAX_CONCURRENT_CLIENT_REQUESTS = 8
 
 @dataclass(eq=False, kw_only=True)
 class HistoryFetcher:
-    """Backfills the blocks below the ledger's first height, and fetches such blocks on behalf of clients.
+    """Fetches the blocks that are older than the oldest one on this node, to store them or to answer clients.
 
-    ``listed_peers`` returns the peers that are configured in the node's peers file.
+    A node is missing such blocks if it has joined from a snapshot, or has deleted them. ``listed_peers`` returns the
+    peers that are configured in the node's peers file.
     """
 
     ledger: Ledger
@@ -98,9 +99,10 @@ class HistoryFetcher:
         tasks.create_task(self._run(), name="history")
 
     def missing(self) -> str | None:
-        """Return why the node is not ready yet if it is still backfilling recent blocks, or None otherwise.
+        """Return a message for the readiness check while recent blocks are still being backfilled, or else None.
 
-        Clients may ask for the receipts of actions that other nodes have just committed, so they need these blocks.
+        A node that has started from a snapshot does not have the blocks just before it. It needs them to be ready,
+        because clients may ask for the receipts of actions that other nodes have just committed.
         """
         if self._has_recent_blocks or self.ledger.first_height == 1:
             return None
@@ -201,7 +203,10 @@ class HistoryFetcher:
             return (await self._fetch_blobs([content_hash]))[content_hash]
 
     def _older_blocks_are_pruned(self) -> bool:
-        """Return whether this node has pruned blocks, and has every later block on disk."""
+        """Return whether all blocks that are missing from this node's disk were pruned, and so are in the bucket.
+
+        Returns False if the node has not pruned any block.
+        """
         pruned_height = 0 if self.pruned is None else self.pruned.height
         return pruned_height > 0 and pruned_height == self.ledger.first_height - 1
 
@@ -309,7 +314,7 @@ class HistoryFetcher:
         return True
 
     def committed(self, bundle: BlockBundle) -> None:
-        """Handle a committed block, and restart the backfill if the ledger has just started from this block."""
+        """Handle a committed block. If the ledger has just jumped to this block's snapshot, restart the backfill."""
         if bundle.block.height == self.ledger.start_height:
             self._has_recent_blocks = False
             self._ledger_started.set()
@@ -329,7 +334,8 @@ class HistoryFetcher:
     async def complete(self) -> None:
         """Backfill until the ledger has all the blocks that it must retain, retrying after errors.
 
-        A storage node retains every block that is not pruned. Other nodes retain the blocks that their snapshots span.
+        A node with the role ``storage`` retains every block, except for those that are pruned to the bucket. Other
+        nodes retain only the last few snapshot intervals, one for each snapshot that they keep.
         """
         while not await self.ledger.wait_height(1, seconds=self.retry_seconds):
             pass
@@ -352,7 +358,10 @@ class HistoryFetcher:
         self._has_recent_blocks = True
 
     def _target_height(self) -> int:
-        """Return the lowest height that the ledger must retain now, and update ``_has_recent_blocks``."""
+        """Return the height down to which the backfill must fetch blocks now.
+
+        This also records whether the node has the blocks of the last snapshot interval, which it needs to be ready.
+        """
         height, interval = self.ledger.height, self.ledger.genesis.parameters.snapshot_interval
         if self.ledger.first_height <= height - interval:
             self._has_recent_blocks = True
@@ -396,7 +405,10 @@ async def _require_blob(request: GetContents, _peer_id: str, response: bytes) ->
 
 
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
-    """Return a peer's response after the bucket has failed, or raise the bucket's error, which is the real cause."""
+    """Await a request to peers as a fallback after a read from the bucket has failed.
+
+    If the peers fail too or time out, this raises ``bucket_error``, because the bucket's failure is the real cause.
+    """
     try:
         async with asyncio.timeout(READ_SECONDS):
             return await request

@@ -56,9 +56,9 @@ class BlobExchange:
     read: Callable[[Sequence[str]], Iterable[bytes | None]] = lambda ids: [None] * len(ids)
     read_bucket: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
     read_pruned: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
-    """Returns some of the blobs that a peer has requested from the history that this node has pruned to the bucket."""
+    """Reads blobs for a peer from the bucket, if this node has pruned them from its disk. It may return only some."""
     read_proposal_batch: Callable[[str], bytes | None] = lambda _content_id: None
-    """Returns the action batch of a proposal that is not committed yet from memory, or None for any other id."""
+    """Looks up a content id in the pending consensus proposals, and returns that batch of actions, or None."""
 
     def __post_init__(self) -> None:
         # The id and the pieces of the large blob that was requested last.
@@ -76,8 +76,11 @@ class BlobExchange:
     async def fetch(self, content_ids: Iterable[str], *, whole: str | None = None) -> dict[str, bytes]:
         """Fetch blobs into memory without storing them, and return them by content id.
 
-        If ``whole`` is the content id of a large blob, ``content_ids`` refer to its pieces. Raises NotFound if all
-        peers have answered and none has one of the blobs, and another AgentWorldError if a retry may succeed.
+        A large blob is transferred in pieces. To fetch pieces, pass their ids as ``content_ids``, and the large blob's
+        id as ``whole``.
+
+        Raises NotFound if all peers have answered and none has one of the blobs, and another AgentWorldError if a retry
+        may succeed.
         """
         blobs: dict[str, bytes] = {}
 

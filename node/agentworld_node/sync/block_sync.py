@@ -123,7 +123,9 @@ class Synchronizer:
     start_from_snapshot: Callable[[], Awaitable[bool]] | None = None
     """Tries to start the ledger from a peer's snapshot. If this is None or returns False, we sync block by block."""
     has_peer_contact: bool = False
-    """Whether any peer has, since startup, sent a certified head or confirmed that it has no newer block."""
+    """Whether any peer has, since startup, proven the height of its latest block or confirmed that it has no newer
+    one.
+    """
     conflict: HeadConflict | None = None
     report_evidence: Callable[[Equivocation], object] = lambda _evidence: None
     """Receives the evidence against each validator that has signed two conflicting committed blocks."""
@@ -136,10 +138,10 @@ class Synchronizer:
 
     def __post_init__(self) -> None:
         self.heads = Counter[str]()
-        """The number of received heads by outcome: ``applied``, ``ignored`` or ``rejected``; ``drained`` is the total.
+        """The number of announcements of peers' latest blocks (heads) that this node has received, by outcome.
 
-        A verified head counts as applied if it is higher than all earlier ones. The ledger has reached the applied
-        heads once no blocks remain to be fetched.
+        The keys are ``applied``, ``ignored`` and ``rejected``, and ``drained`` for the total. A verified head counts as
+        applied if it is higher than all earlier ones, even if its block has yet to be fetched.
         """
         self.presence = Presence(self.ledger, self.requester.network)
         self._applied_height = 0  # the height of the last head that counted as applied
@@ -193,7 +195,7 @@ class Synchronizer:
     def behind(self) -> str | None:
         """Return a message that explains why this node is not in sync, or None if it is in sync as far as it knows.
 
-        A lag of up to ``SMALL_LAG`` blocks counts as in sync, unless the node is still working through a backlog.
+        A lag of up to two blocks counts as in sync, unless the node is still working through a backlog.
         """
         if self.lost_blocks and self.ledger.height >= self._known_height:
             return "it takes the newest blocks from the bucket"
@@ -216,7 +218,7 @@ class Synchronizer:
         return self._decided_height > 0 and self.behind() is None
 
     async def announce(self) -> None:
-        """Gossip this node's head, unless the ledger has no block yet."""
+        """Gossip the signed announcement of this node's latest block (its head), unless the ledger has no block yet."""
         head = self.head()
         if head is not None:
             await self.requester.network.publish(self._topic, encode(head))
@@ -242,15 +244,16 @@ class Synchronizer:
     # Heads
 
     def _on_head(self, peer_id: str, payload: bytes) -> bool:
-        """Handle a gossiped head, count its outcome, and return whether the network should relay it."""
+        """Handle a peer's announcement of its latest block, and return whether the network should relay it."""
         outcome = self._process_head(peer_id, payload)
         self.heads.update(("drained", outcome or "ignored"))
         return outcome in ("applied", "ignored")
 
     def _process_head(self, peer_id: str, payload: bytes) -> str | None:
-        """Verify and record a gossiped head, and return the outcome: ``applied``, ``ignored`` or ``rejected``.
+        """Verify and record a peer's announcement of its latest block (its head), and return the outcome.
 
-        Returns None if the head cannot be verified yet. Such a head is counted as ignored, but is not relayed.
+        The outcome is ``applied``, ``ignored`` or ``rejected``. Returns None if the head cannot be verified yet. Such a
+        head is counted as ignored, but is not relayed.
         """
         try:
             if self.requester.scores.is_banned(peer_id, "head", monotonic_ms()):
@@ -276,10 +279,11 @@ class Synchronizer:
         return "applied"
 
     def _on_newer_head(self, peer_id: str, head: WorldHeadAnnounce) -> bool:
-        """Handle a head above the ledger's height, and return whether its certificate has been verified.
+        """Handle the announcement of a block above the ledger's height, and return whether its certificate was
+        verified.
 
-        If the membership directory of its epoch is unknown here, the head is recorded only as a claim of the peer.
-        Raises an AgentWorldError if the head is invalid.
+        Verification needs the membership directory of the block's epoch. If this node does not have that yet, it only
+        notes that the peer claims to be ahead. Raises an AgentWorldError if the announcement is invalid.
         """
         directory = self.ledger.directory(head.directory_epoch)
         head_id = (head.height, head.block_hash)
@@ -297,7 +301,10 @@ class Synchronizer:
         return head_id == self._verified_head
 
     def _on_known_head(self, head: WorldHeadAnnounce) -> None:
-        """Handle a head at or below the ledger's height, and report a conflict if it certifies a different block."""
+        """Handle the announcement of a block at or below the ledger's height.
+
+        If it certifies a different block than the one that this node has committed, the conflict is reported.
+        """
         if head.height < 1:
             raise StateMismatch("heights begin with 1", field="height", value=head.height)
         local_hash = self.ledger.block_hash(head.height)
@@ -466,6 +473,8 @@ class Synchronizer:
         )
 
     def _is_trusted(self, peer_id: str) -> bool:
-        """Return whether we act on this peer's unverified claims, which we do unless it is banned or in backoff."""
+        """Return whether to ask this peer for the blocks that it claims to have: it is neither banned nor in
+        backoff.
+        """
         is_banned, in_backoff, _ = self.requester.scores.penalty_rank(peer_id, monotonic_ms())
         return not (is_banned or in_backoff)

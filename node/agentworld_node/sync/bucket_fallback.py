@@ -23,7 +23,10 @@ RETRY_DELAY_SECONDS = 10.0
 they deliver newer blocks faster than the bucket.
 """
 SNAPSHOT_TRIES = 3
-"""Attempts to start from a snapshot. A snapshot may be permanently damaged, and the blocks alone are sufficient."""
+"""The number of failed attempts to start from a snapshot in the bucket, after which all blocks are replayed instead.
+
+The snapshot may be permanently damaged, and the blocks alone are sufficient.
+"""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -53,10 +56,13 @@ class BucketFallback:
         return self._restoring and self.bucket.is_configured
 
     async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
-        """Return the next blocks from ``first_height`` on.
+        """Download the next blocks from the backup bucket, from ``first_height`` on.
 
-        The result is empty if it is too early to ask, if the bucket delivered no blocks, or if the ledger has just
-        started from a snapshot.
+        The result is empty in three cases:
+
+        - The retry delay, which gives peers time to deliver the blocks, has not passed yet.
+        - The bucket has delivered no blocks.
+        - The ledger was empty, and this call has started it from a snapshot in the bucket instead.
         """
         now = asyncio.get_running_loop().time()
         if self._next_attempt_at is None:

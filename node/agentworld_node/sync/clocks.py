@@ -1,7 +1,8 @@
 """Measure the clocks of the validators against this node's clock.
 
-The offsets are for diagnosis. They never adjust a clock or affect a vote. Their only effect is that a gateway refuses
-an action immediately if the validators would drop it for its timestamp, because the client would never hear of that.
+The offsets are for diagnosis. They never adjust a clock or affect a vote. They have one other use: validators silently
+drop an action whose timestamp is too far ahead of their clocks. A gateway that can foresee this refuses the action
+immediately, so that the client gets an error.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ async def measure_offset(network: Network, peer_id: str) -> int | None:
 
 @dataclass(frozen=True, kw_only=True)
 class _Sample:
-    """One measured offset, with the readings of both local clocks at that moment."""
+    """One measurement of a peer's clock offset, with the local wall-clock and monotonic times at which it was taken."""
 
     offset_ms: int
     monotonic_ms: int
@@ -98,9 +99,10 @@ class ClockMonitor:
         return {name: sample.offset_ms for name, sample in self._samples.items() if sample.is_valid()}
 
     def check_timestamp(self, timestamp_ms: int) -> InvalidField | None:
-        """Return the error for an action whose timestamp the validators would drop as being in the future, or None.
+        """Return an error if the validators would drop an action because its timestamp is ahead of their clocks.
 
-        An action is refused only if the validators with slow clocks prevent a quorum and belong to more than one party.
+        Returns None if the other validators still form a quorum. It also returns None if all validators with slow
+        clocks belong to one party, which could be lying about its time to make this gateway refuse all actions.
         """
         if not any(sample.offset_ms < -MAX_SKEW_MS for sample in self._samples.values()):
             return None

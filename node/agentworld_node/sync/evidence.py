@@ -1,4 +1,4 @@
-"""Store equivocation evidence and share it with peers as a signed set.
+"""Store evidence of equivocation (a validator has signed conflicting votes), and share it with all peers.
 
 A proof consists of two conflicting votes of one validator. It is verified against the membership directory of its epoch
 alone, so any peer can relay it. Nodes keep only a few proofs per validator. Evidence has no effect on consensus: the
@@ -41,7 +41,7 @@ MAX_PROOF_BYTES = 4096
 
 @dataclass(eq=False)
 class SharedEvidence(SignedSet[Equivocation]):
-    """The equivocation proofs that this node has, as a signed set that nodes synchronize by anti-entropy."""
+    """This node's proofs that validators have signed conflicting votes, as a grow-only set that peers synchronize."""
 
     gossip = "consensus.evidence"
     request = "compare_evidence"

@@ -63,7 +63,8 @@ class GenesisCheck:
         """Compare genesis hashes with a peer, and refuse the peer for a while if they differ.
 
         A peer that does not answer stays connected, because it may run an earlier release. ``is_known`` means that the
-        peer is a member or a configured peer. In a shared world, the comparison with such a peer is retried.
+        peer is a member or a configured peer. If several parties run the world, a failed comparison with such a peer is
+        retried.
         """
         is_other_party = is_known and self._is_shared
         for attempt in range(ATTEMPTS if is_other_party else 1):

@@ -67,7 +67,7 @@ class PastStates:
         self._write_queue = asyncio.Queue[StateView](MAX_QUEUED_WRITES)
 
     def committed(self) -> None:
-        """Handle a committed block by queuing the new state for a state file, if the block is at a snapshot height."""
+        """Handle a committed block: if it is at a snapshot height, queue the new world state for the on-disk cache."""
         if self.ledger.executes:
             self._queue_write(StateView.of(self.ledger.chain))
 
@@ -82,10 +82,10 @@ class PastStates:
         tasks.create_task(self._create_missing_files(), name="earlier-states")
 
     async def _create_missing_files(self) -> None:
-        """Rebuild and write the state files that are missing for earlier snapshot heights, as in a copy of a world.
+        """Rebuild the states at earlier snapshot heights that are missing from the on-disk cache, and write them to it.
 
-        This runs once at startup, and is throttled. It stops if the node does not have all blocks, does not execute
-        them, or has no room for the files.
+        They are missing, for example, in a copy of a data directory. This runs once at startup, and is throttled. It
+        stops if the node does not have all blocks, does not execute them, or has no room for the files.
         """
         heights = range(self._interval, self.ledger.height, self._interval)
         for height in await asyncio.to_thread(self.files.missing, heights):
@@ -103,7 +103,11 @@ class PastStates:
             await asyncio.sleep(REBUILD_DELAY_SECONDS)
 
     async def _rebuild_fully(self, height: int) -> StateView:
-        """Rebuild the state at a height, continuing after a delay whenever the replay limit is reached."""
+        """Rebuild the world state at a height, however many blocks that takes.
+
+        One attempt replays only a limited number of blocks, so this repeats it, with pauses, until it reaches the
+        height.
+        """
         while True:
             try:
                 async with self._rebuild_lock:

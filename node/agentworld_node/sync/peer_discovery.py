@@ -57,13 +57,14 @@ MAX_MEMBERSHIP_RECORD_BYTES = 1024 * 1024
 
 @dataclass(eq=False, kw_only=True)
 class PeerFinder:
-    """Publishes this node's discovery records, and connects it to the listed peers and to discovered providers.
+    """Finds peers through the DHT and connects to them, and publishes there which data this node provides.
 
-    ``fetch_directories`` takes the content ids of the membership directories from epoch 2 on. It returns all
-    directories, verified, or raises an AgentWorldError.
+    It also connects to the peers that are listed in the node's peers file. ``fetch_directories`` takes the content ids
+    of the membership directories from epoch 2 on. It returns all directories, verified, or raises an AgentWorldError.
 
-    A node that is not ``discoverable`` publishes nothing, because other nodes may be unable to reach it. It may be
-    connected only to unknown peers, and does not disconnect them for repeated bans until a known peer is connected.
+    A node that is not ``discoverable`` publishes nothing, because other nodes may be unable to reach it. Such a node
+    may depend on peers that are neither members nor listed. It therefore does not disconnect them for repeated
+    misbehavior until a member or a listed peer is connected.
     """
 
     ledger: Ledger
@@ -252,21 +253,28 @@ class PeerFinder:
         return [] if snapshot is None else [providers_key(self._world_id, snapshot)]
 
     def _height_of(self, head: bytes) -> int:
-        """Verify a head record from the DHT and return its height, by which such records are ranked."""
+        """Verify a DHT record that announces a node's latest block, and return that block's height.
+
+        The height decides which of several such records is the newest.
+        """
         return proven_height(decode(WorldHeadAnnounce, head, limit=MAX_HEAD_BYTES), self._directory)
 
     # The membership record, which lists the content ids of the membership directories from epoch 2 on
 
     def _own_membership_record(self) -> LogStart:
-        """Return this node's membership record, which is rebuilt whenever the chain has a new directory."""
+        """Return the DHT record that lists the content ids of this node's membership directories.
+
+        The record is cached, and rebuilt whenever the chain has a new directory.
+        """
         if len(self._membership_record.directories) + 1 != len(self.ledger.chain.carried):
             self._membership_record = create_log_start(self.ledger.chain)
         return self._membership_record
 
     def _epoch_of(self, value: bytes) -> int:
-        """Verify a membership record from the DHT and return its last epoch, by which such records are ranked.
+        """Verify a DHT record that lists a world's membership directories, and return the epoch of the last one.
 
-        Raises an AgentWorldError unless the record is a prefix of this node's own list of directories.
+        The epoch decides which of several such records is the newest. Raises an AgentWorldError unless the list is a
+        prefix of this node's own list of directories.
         """
         record, own = decode(LogStart, value, limit=MAX_MEMBERSHIP_RECORD_BYTES), self._own_membership_record()
         count = len(record.directories)

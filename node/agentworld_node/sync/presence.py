@@ -1,4 +1,4 @@
-"""Track which members are alive and in sync, from the heads that every node announces periodically."""
+"""Track which members are alive and in sync, from the latest block that every node announces periodically."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from agentworld_core.messages import Member
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 
-# A member counts as alive for this long after its last head. That tolerates the loss of two announcements in a row.
+# A member counts as alive for this long after its last head. That tolerates two consecutive lost announcements.
 LIVENESS_TIMEOUT_MS = 7000
 # A member is in sync if it has reached the height that the world had this many announcement intervals ago.
 _MAX_LAG_TICKS = 4
@@ -19,7 +19,7 @@ _MAX_LAG_TICKS = 4
 class Presence:
     """This node's view of whether each member is alive and in sync.
 
-    The owner must call ``tick`` once per announcement interval.
+    Members announce their latest block at a fixed interval. The caller must call ``tick`` at the same interval.
     """
 
     def __init__(self, ledger: Ledger, network: Network):

@@ -121,9 +121,9 @@ class SignedSet(ABC, Generic[Item]):
 
     @abstractmethod
     def needs(self, item: Item, storing: Sequence[Item]) -> bool:
-        """Return whether the set needs this item, because it has no equivalent one and none is among ``storing``.
+        """Return whether an item is new, because neither the set nor ``storing`` has an equivalent one.
 
-        ``storing`` holds the items that are being stored and are not in the set yet.
+        ``storing`` holds the items that are being written to disk and are not in the set yet.
         """
 
     @abstractmethod
@@ -136,7 +136,11 @@ class SignedSet(ABC, Generic[Item]):
 
 
 class RefusedMessages:
-    """Counts and logs the peer messages that this node refuses, and bans the senders that cannot be honest."""
+    """Counts and logs the peer messages that this node refuses, and bans their senders where warranted.
+
+    A malformed or wrongly signed message leads to an immediate ban. Refusals that an honest peer can cause, such as an
+    outdated message, are tolerated up to a rate limit.
+    """
 
     def __init__(self, metrics: Metrics, scores: PeerScores) -> None:
         self._metrics = metrics
@@ -167,7 +171,10 @@ class RefusedMessages:
 
 
 class SignedSetExchange(Generic[Item]):
-    """Synchronizes one signed set with peers: gossips new items, fetches missing ones, and answers requests."""
+    """Synchronizes a grow-only set of signed items, such as key revocations, with peers.
+
+    It gossips new items, fetches missing ones, and answers the requests of peers.
+    """
 
     def __init__(self, items: SignedSet[Item], *, world_id: str, network: Network, refused: RefusedMessages):
         self._items = items
@@ -304,10 +311,11 @@ class SignedSetExchange(Generic[Item]):
         )
 
     async def _find_missing_labels(self, peer_id: str) -> list[int] | None:
-        """Return the labels of the items that only the peer has, or None if the digests of both sets are equal.
+        """Return the 64-bit ids (labels) of the items that only the peer has, or None if both sets are equal.
 
-        This requests more cells of the peer's sketch until the difference can be decoded, and raises MalformedEncoding
-        if it still cannot after ``MAX_SKETCH_REQUESTS`` requests.
+        The difference is decoded from the peer's sketch, a compact summary of its set that can be extended cell by
+        cell. This requests more cells until decoding succeeds, and raises MalformedEncoding if it still fails after
+        ``MAX_SKETCH_REQUESTS`` requests.
         """
         digest, peer_cells = "", list[int]()
         for _ in range(MAX_SKETCH_REQUESTS):
@@ -329,9 +337,10 @@ class SignedSetExchange(Generic[Item]):
         raise MalformedEncoding("its set cannot be compared", field="cells")
 
     async def _request(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
-        """Request the items with the labels ``wanted``, or else the sketch cells after the first ``known`` cells.
+        """Request either items of a peer's set, or more of its sketch (the summary from which differences are decoded).
 
-        Returns None if the peer reports that both sets are equal.
+        ``wanted`` lists the 64-bit ids of the items to fetch. If it is empty, the peer sends the cells of its sketch
+        after the first ``known`` ones. Returns None if the peer reports that both sets are equal.
         """
         labels = b"".join(label.to_bytes(LABEL_BYTES, "big") for label in wanted)
         request = encode(CompareSet(digest=self._items.digest, known_cells=known, wanted=labels))
@@ -358,7 +367,11 @@ class SignedSetExchange(Generic[Item]):
         return True
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
-        """Answer with the requested items, with more sketch cells, or with an empty response if the digests match."""
+        """Answer a peer that is comparing its set with this node's.
+
+        The response has the requested items, or more cells of the sketch from which the peer decodes the difference. It
+        is empty if both sets are equal.
+        """
         request = decode(CompareSet, payload)
         digest = self._items.digest
         if request.wanted:
@@ -378,7 +391,7 @@ class SignedSetExchange(Generic[Item]):
         return self._items.legacy_protocol.encode(self._world_id, tuple(self._items.items()))
 
     def _cells(self, size: int) -> list[int]:
-        """Return the first ``size`` cells of the set reconciliation sketch of this node's items.
+        """Return the first ``size`` cells of this set's sketch, the summary from which a peer decodes the difference.
 
         The sketch is cached until the set changes or more cells are needed.
         """

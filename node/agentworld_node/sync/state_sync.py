@@ -87,8 +87,8 @@ class StateSync:
         Returns False if no peer has a complete snapshot, or if the world is shorter than two snapshot intervals.
         Executing such a short history is just as fast, and gives the node all blocks.
 
-        A ledger that already has blocks skips ahead to the snapshot. A storage node never does so, because its history
-        would have a gap.
+        A ledger that already has blocks skips ahead to the snapshot. A node with the role ``storage`` never does so,
+        because it must keep the whole history without gaps.
         """
         lowest = 2 * self.ledger.genesis.parameters.snapshot_interval
         if self.ledger.height > 0:
@@ -254,7 +254,9 @@ class StateSync:
             self._last_chunk_ids = chunks
 
     async def _load_directories(self, content_ids: Sequence[str]) -> list[Directory]:
-        """Load the chain of membership directories, verifying that each is signed by the previous one's governance."""
+        """Load a sequence of membership directories, verifying that the governance keys of each have signed the
+        next.
+        """
         directories = [self.ledger.genesis.directory]
         for blob_id in content_ids:
             is_stored = not self.ledger.missing_or_corrupt([blob_id])
@@ -281,7 +283,7 @@ class StateSync:
         return await asyncio.to_thread(self._encode_offer, request.from_height)
 
     def _encode_offer(self, lowest: int) -> bytes:
-        """Return the encoded offer of this node's latest snapshot.
+        """Return the encoded message that offers this node's latest snapshot to a peer that wants to start from it.
 
         Raises NotFound if this node has no snapshot at height ``lowest`` or above.
         """
