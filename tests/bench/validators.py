@@ -21,8 +21,7 @@ from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, Actions, GenesisModule, Parameters
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
-from agentworld_node.storage.world_file import WORLD_DB as WORLD_FILE
-from agentworld_node.storage.world_file import WorldFile
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for
 from tests.unit.node.material import Material
 
@@ -87,7 +86,7 @@ class Validators:
 
     def stored_bytes(self) -> int:
         """Return the size of the first validator's database, without its free pages."""
-        with WorldFile.open_read_only(self.data_dir / WORLD_FILE) as file:
+        with WorldFile.open_read_only(self.data_dir / WORLD_DB) as file:
             return file.used_bytes
 
     def load(self, count: int, *, per_request: int = 256, in_flight: int = 6, rate: float | None = None) -> LoadRun:

@@ -111,9 +111,8 @@ def main(simulator: Simulator, arguments: list[str], *, shrink: Callable[..., in
     outcome = simulator.run(options.seed, bug, trace=options.trace)
     print("\n".join([*outcome.lines, f"fingerprint {outcome.digest}"]))
     if outcome.violation:
-        print(
-            f"VIOLATION seed {outcome.seed}: {outcome.violation}\n  again: {simulator.repeat_command(outcome.seed, bug)}"
-        )
+        command = simulator.repeat_command(outcome.seed, bug)
+        print(f"VIOLATION seed {outcome.seed}: {outcome.violation}\n  again: {command}")
     return report(simulator, [outcome], began)
 
 

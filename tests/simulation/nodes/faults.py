@@ -205,7 +205,7 @@ async def heal(world: World) -> None:
     for machine in world.machines.values():
         machine.set_clock(0)
         machine.disk.failing_syncs, machine.disk.capacity = 0, None
-        machine.disk.calm()
+        machine.disk.cancel_power_cut()
         if machine.process is not None:
             machine.process.resume()
             machine.process.slowness = 1.0

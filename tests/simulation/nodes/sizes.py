@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.ordering import deferred
-from agentworld_node.consensus import compact_proposals as offer_exchange
-from agentworld_node.consensus import executor
+from agentworld_node.consensus import compact_proposals, executor
 from agentworld_node.ledger import persistence
 
 CHECKPOINT_BYTES = 256 * 1024
@@ -21,7 +20,7 @@ def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool, busy: bool) -> Non
     """
     patch.setattr(persistence, "CHECKPOINT_BYTES", CHECKPOINT_BYTES)
     if offers:
-        patch.setattr(offer_exchange, "MAX_FULL_PROPOSAL_BYTES", LARGE_BYTES)
+        patch.setattr(compact_proposals, "MAX_FULL_PROPOSAL_BYTES", LARGE_BYTES)
     if busy:
         patch.setattr(deferred, "BUSY_ACTIONS", 1)
         patch.setattr(executor, "MIN_PREVIEW_ACTIONS", 1)
