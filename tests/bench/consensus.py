@@ -27,7 +27,7 @@ LATENCY_RATE = 40
 
 
 def compare_with_cometbft(work_dir: Path, quick: bool) -> list[Result]:
-    """Load both systems in turn. The order alternates, so that a drift of the machine favours neither."""
+    """Load both systems in turn. The order alternates, so that a drift of the machine favors neither."""
     # CometBFT commits about 12,000 of the transactions that it is sent in four seconds.
     pairs, actions, seconds = (2, 256, 2) if quick else (7, 12_000, 4)
     ours, theirs = [], []

@@ -41,7 +41,7 @@ def plain_actions() -> Iterator[ActionEnvelope]:
 
 
 def town_actions(population: int) -> Iterator[ActionEnvelope]:
-    """Yield actions for examples/town, on a map where an agent has three neighbours on average."""
+    """Yield actions for examples/town, on a map where an agent has three neighbors on average."""
     rng, side = random.Random(1), round(10 * population**0.5)
     positions = [[rng.randrange(side), rng.randrange(side)] for _ in range(population)]
     offsets = [rng.randrange(len(TOWN_HABITS)) for _ in range(population)]

@@ -1,6 +1,6 @@
 //go:build tools
 
-// Package cometbft names the programs of the peer that the benchmark of consensus builds.
+// Package cometbft pins the CometBFT programs that the consensus benchmark builds.
 package cometbft
 
 import (

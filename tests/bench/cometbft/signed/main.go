@@ -1,6 +1,7 @@
-// Command signed runs a CometBFT node whose kvstore checks one Ed25519 signature for each transaction that it takes.
+// Command signed runs a CometBFT node whose kvstore verifies one Ed25519 signature for each transaction.
 //
-// The load tool signs nothing. So what is checked is a signature of a message of the same length, made at the start.
+// The load tool does not sign its transactions, so the node verifies a fixed message of the same length instead,
+// which it signs at startup.
 package main
 
 import (
@@ -29,7 +30,7 @@ type application struct {
 	message, signature []byte
 }
 
-// CheckTx is asked once by each validator; what is in a block has been checked then.
+// CheckTx runs once per transaction at each validator, so transactions in a block are not verified again.
 func (app *application) CheckTx(ctx context.Context, request *abci.CheckTxRequest) (*abci.CheckTxResponse, error) {
 	if !ed25519.Verify(app.key, app.message, app.signature) {
 		return &abci.CheckTxResponse{Code: kvstore.CodeTypeInvalidTxFormat}, nil
