@@ -216,7 +216,8 @@ class Liar:
             if self.rng.random() < 0.5:
                 return answer
             bundles = decode(Blocks, answer).bundles
-            self.world.reach("spoiled blocks") if bundles else None
+            if bundles:
+                self.world.reach("spoiled blocks")
             return encode(Blocks(tuple(self._spoil(bundle) for bundle in bundles)))
 
         return serve

@@ -363,6 +363,7 @@ class Parties:
         self.revoked = self.revoked.union(*(node.ledger.revocations.key_ids for node in nodes))
         members = [home for home in self.homes if home.name in members_by_party(self.latest)]
         waiting = [f"{home.name} has an epoch on its way" for home in members if home.seen.pending is not None]
-        waiting += ["revocations are not listed"] * (len(self.revoked) > len(self.latest.revoked))
+        if len(self.revoked) > len(self.latest.revoked):
+            waiting.append("revocations are not listed")
         keys = [key for home in members for key in home.undone(self.latest, self.revoked)]
         return [*filter(None, [self._step]), *keys, *waiting]

@@ -29,7 +29,10 @@ MEMORY = Path("/dev/shm")
 def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *, full: bool = False) -> Outcome:
     """Run one world in a temporary directory. Without ``adjust``, every fourth seed is a shared world."""
     scenario = draw(random.Random(f"{seed}/scenario"))
-    scenario = adjust(scenario) if adjust else shared(scenario) if seed % 4 == 3 else scenario
+    if adjust:
+        scenario = adjust(scenario)
+    elif seed % 4 == 3:
+        scenario = shared(scenario)
     loop = SimulatedLoop(random.Random(f"{seed}/loop"))
     where = MEMORY if MEMORY.is_dir() else None
     with (

@@ -314,4 +314,5 @@ class World:
             machine.clean_up()
         for task in others:
             task.cancel()
-        await asyncio.wait(others, timeout=600) if others else None
+        if others:
+            await asyncio.wait(others, timeout=600)
