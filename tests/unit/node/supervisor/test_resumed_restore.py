@@ -141,7 +141,7 @@ class TestManifestsForACluster:
         plan = restoring.RestorePlan(
             restore_point=copy, manifest_set=parse_documents([("test", manifest("World", "aurora", {}))])
         )
-        options = {"place": None, "keys": None, "new_keys": False, "trusted_genesis": None}
+        options = {"location": None, "keys": None, "new_keys": False, "trusted_genesis": None}
         with pytest.raises(asyncio.CancelledError) if stop_at else nullcontext():
             await restoring.build_restore_manifests(ChainSource(chain), plan, progress=progress, **options)
         return sorted(verified)
