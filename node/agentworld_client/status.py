@@ -446,9 +446,9 @@ class StorageSummary:
     ``holders`` is the number of complete copies, and ``wanted`` the desired number. ``missing`` counts the blocks and
     blobs that validators are still fetching. ``pending_nodes`` should have a complete copy and do not have one yet.
 
-    The bucket counts as a copy if the world can be restored from it: it is complete and has a key backup, unless the
-    user keeps the keys. ``bucket_problem`` says why it does not count, or why new blocks do not reach it.
-    ``bucket_height`` is the height up to which it is complete.
+    The bucket counts as a copy if the world can be restored from it. It must be complete for that. It must also have a
+    key backup, except where the user keeps the keys elsewhere. ``bucket_problem`` says why it does not count, or why
+    new blocks do not reach it. ``bucket_height`` is the height up to which it is complete.
     """
 
     holders: int = 0

@@ -804,8 +804,8 @@ class _MembershipReconciler:
 def _needs_new_signatures(statement: Revocation, current: Directory) -> bool:
     """Return whether a revocation must be signed again, because one of its signers is no longer a governance key.
 
-    The other parties of a shared world could not verify a directory that lists such a revocation. This does not apply
-    while the revoked key is itself a governance key.
+    The other parties of a shared world could not verify a directory that lists such a revocation. The result is always
+    False while the revoked key is itself still a governance key.
     """
     governing = [key.key_id for key in current.governance]
     return statement.key_id not in governing and any(item.key_id not in governing for item in statement.signatures)

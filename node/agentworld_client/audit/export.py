@@ -111,9 +111,10 @@ async def export(
 
 
 async def _claimed_tip(source: WorldSource, height: int | None) -> Tip | None:
-    """Return the block hash and state root that the source claims for a height, or None for height 0.
+    """Return the block hash and state root that the source claims for ``height``, or for its latest block if None.
 
-    The claim is checked against the replay afterward.
+    The claim is checked against the replay afterward. Height 0 has no block, so the result is None. Raises NotAvailable
+    if the source has not reached the height.
     """
     tip = await source.tip()
     latest_height = 0 if tip is None else tip.height

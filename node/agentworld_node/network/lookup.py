@@ -61,7 +61,10 @@ class Dht(Protocol):
 
 
 class Lookup:
-    """Implements Discovery by querying peers over TLS streams, and also libp2p's DHT whenever ``dht`` returns one."""
+    """Implements Discovery by querying the connected peers over TLS streams.
+
+    ``dht`` is a function that returns libp2p's DHT, or None while libp2p is off. If there is a DHT, it is queried too.
+    """
 
     def __init__(self, network: Host, dht: Callable[[], Dht | None]):
         self.heard_by: int | None = None

@@ -116,7 +116,7 @@ def _generation_row(
 def _key_state(
     facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, stored_row: Mapping[str, Any]
 ) -> KeyState:
-    """Return whether a generation is pending, active, retiring, retired or revoked."""
+    """Return whether ``key_id``, one of a MembershipKey's keys, is pending, active, retiring, retired or revoked."""
     if key_id in facts.membership.statements:
         return KeyState.REVOKED
     for entry, state in rotation.keys if rotation else ():
