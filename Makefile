@@ -90,14 +90,18 @@ lint: setup ## Style, formatting, import contracts, generated files
 	@$(BIN)/ruff format --check
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/python hack/generate-resources --check
-	@$(BIN)/python hack/generate-wire-docs --check
+	@$(BIN)/python hack/generate-docs --check
 
 .PHONY: format
 format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/ruff check --fix
 	@$(BIN)/ruff format
 	@$(BIN)/python hack/generate-resources
-	@$(BIN)/python hack/generate-wire-docs
+	@$(BIN)/python hack/generate-docs
+
+.PHONY: snapshots
+snapshots: setup kubernetes-tools ## Regenerate the snapshots of messages; ARGS=tests/unit/operator for one directory
+	@$(BIN)/python -m pytest --snapshot-update $(or $(ARGS),$$(git grep -l --untracked -w text_snapshot -- '*/test_*.py'))
 
 .PHONY: types
 types: setup ## mypy, strict, for all source; tests need no types
@@ -173,7 +177,7 @@ e2e: setup cluster-build ## The whole product on a local Kubernetes of its own
 	@$(PYTEST) tests/e2e $(CHOICE) $(ARGS)
 
 .PHONY: bench
-bench: setup ## Measure the table in docs/performance.md; BENCH=town,latency for some rows, QUICK=1 for a smoke test
+bench: setup ## Measure the table in docs/concepts/performance.md; BENCH=town,latency for some rows, QUICK=1 for a smoke test
 	@$(BIN)/python -m tests.bench --only "$(BENCH)" $(if $(QUICK),--quick)
 
 ##@ Local cluster

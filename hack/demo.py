@@ -67,7 +67,7 @@ def main() -> int:
         fcntl.flock(lock, fcntl.LOCK_UN)
     if not in_background:
         print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {demo_dir}.")
-        print("To run a town of your own and change its rules, follow docs/town.md.")
+        print("To run a town of your own and change its rules, follow docs/getting-started/town-tutorial.md.")
     return 0
 
 

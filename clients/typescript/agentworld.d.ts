@@ -46,7 +46,7 @@ export function rows({ gateway, module, table, begins, after, height, signal }: 
     signal?: AbortSignal;
 }): AsyncGenerator<[string, any], void, void>;
 /**
- * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/reference/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],
@@ -74,7 +74,7 @@ export function follow({ gateway, from, kind, agent, signal, patience }?: {
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
  */
 export class GatewayError extends Error {
     /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
@@ -212,7 +212,7 @@ export class Prover {
     #private;
 }
 /**
- * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/reference/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  */
 export type BlockEvents = {
     height: number;
@@ -242,7 +242,7 @@ export type Key = {
     publicKey: Uint8Array;
 };
 /**
- * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/reference/wire-messages.md for all fields.
  */
 export type Bundle = {
     block: {

@@ -1,6 +1,6 @@
 // Wire format primitives: deterministic CBOR, JSON with 64-bit integers, BLAKE3, and action signing.
 //
-// The formats are specified in docs/protocol/wire.md. This module runs in browsers and in Node.js.
+// The formats are specified in docs/reference/wire-format.md. This module runs in browsers and in Node.js.
 
 /** @type {(bytes: Uint8Array) => string} */
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -301,7 +301,7 @@ async function readKey(pem) {
 // Trust starts at the genesis hash. The genesis contains the first membership directory (the signed list of
 // validators), the governance keys of each directory sign the next one, and a quorum of its validators signs each
 // block. A Merkle proof then links a value to the state root of a block. The rules are specified in
-// docs/protocol/wire.md.
+// docs/reference/wire-format.md.
 //
 // This module runs in browsers and in Node.js.
 
@@ -350,7 +350,7 @@ const MESSAGE_FIELDS = {
 };
 
 /**
- * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/reference/wire-messages.md for all fields.
  * @typedef {{
  *   block: {
  *     world_id: string, height: number, timestamp_ms: number, proposer_id: string, state_root: string,
@@ -664,7 +664,7 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
  */
 export class GatewayError extends Error {
   /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
@@ -802,7 +802,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
 }
 
 /**
- * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/reference/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],

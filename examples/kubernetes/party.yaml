@@ -1,4 +1,4 @@
-# One party of a world that several run together: docs/kubernetes.md, "One party of a shared world".
+# One party of a world that several run together: docs/operations/managing-worlds.md, "One party of a shared world".
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata:

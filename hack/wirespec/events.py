@@ -1,4 +1,4 @@
-"""Generate the sections of docs/events.md that list the event kinds, the state keys and the refusal codes.
+"""Generate the sections of docs/reference/events.md that list the event kinds, the state keys and the refusal codes.
 
 The examples come from a small world that this module runs. Generation fails if that world produces no example of an
 event kind or of a state key, so a new kind or key needs a step in the scenario below.
@@ -29,9 +29,9 @@ from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, Gov
 from wirespec.samples import genesis
 
 EVENT_DESCRIPTIONS = {
-    "agent.registered": "Its id belongs to this key for ever. That of a [helper](rules.md#helpers) has `helper`.",
+    "agent.registered": "Its id belongs to this key for ever. That of a [helper](../guides/writing-rules.md#helpers) has `helper`.",
     "agent.moved": "",
-    "agent.left": "It has [left](agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
+    "agent.left": "It has [left](../guides/python-agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
     "object.created": "",
     "object.updated": "",
     "object.deleted": "",
@@ -41,7 +41,7 @@ EVENT_DESCRIPTIONS = {
     "action.taken": "Only modules know this kind.",
     "action.overridden": "A module has replaced the action.",
     "step.started": "A block begins. `time_ms` never goes back.",
-    "step.rules_changed": "A new [protocol version](upgrading.md#protocol-versions) applies from the next block. "
+    "step.rules_changed": "A new [protocol version](../operations/upgrades.md#protocol-versions) applies from the next block. "
     "Agents with a key of `governance` are helpers.",
     "step.beat": "Time has [passed](modules.md#time). The next beat comes when `due_ms` is over.",
     "nonces.used": "Agent, key id and nonce of each action in the block.",
@@ -59,7 +59,7 @@ EVENT_DESCRIPTIONS = {
     "effect.expired": "No receipt came in time.",
     "artifact.put": "A piece of a module's code.",
     "artifact.discarded": "Others for the same module came.",
-    "artifact.removed": "By governance, or because its room was [needed](governance.md#limits).",
+    "artifact.removed": "By governance, or because its room was [needed](../guides/governance.md#limits).",
     "proposal.created": "",
     "proposal.shadowed": "It was checked.",
     "proposal.approved": "By another key than the author's.",

@@ -1,4 +1,4 @@
-"""Generate the lists of node and operator metrics in docs/monitoring.md."""
+"""Generate the lists of node and operator metrics in docs/operations/monitoring.md."""
 
 from __future__ import annotations
 

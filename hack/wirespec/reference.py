@@ -1,4 +1,4 @@
-"""Generate the tables and the worked example of docs/protocol/wire.md and docs/protocol/wire-messages.md."""
+"""Generate the tables and the worked example of docs/reference/wire-format.md and docs/reference/wire-messages.md."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ _COMMON_FIELDS = {
     "proposer_id": "member that proposes",
     "key_id": "key that signs",
     "public_key": "Ed25519 key",
-    "signature": "Ed25519, over the [signed bytes](wire.md#signatures)",
+    "signature": "Ed25519, over the [signed bytes](wire-format.md#signatures)",
     "signatures": "of governance keys",
 }
 """The default descriptions of fields that many messages share. A field's own ``#:`` comment takes precedence."""
 
 
 def wire_sections() -> dict[str, str]:
-    """Return the generated sections of docs/protocol/wire.md by name. Exit if a route names an unknown message."""
+    """Return the generated sections of docs/reference/wire-format.md by name. Exit if a route names an unknown message."""
     known = {message.name for message in all_messages().values()}
     unknown = {*ROUTES, *itertools.chain(*REQUESTS.values())} - {*known, *RAW_BODIES}
     if unknown:
@@ -74,7 +74,7 @@ def wire_sections() -> dict[str, str]:
 
 
 def message_sections() -> dict[str, str]:
-    """Return the generated sections of docs/protocol/wire-messages.md by name.
+    """Return the generated sections of docs/reference/wire-messages.md by name.
 
     Exit unless ``SIGNERS`` lists exactly the signed messages.
     """
@@ -180,7 +180,7 @@ def _message_lines(message: Message) -> Iterator[str]:
     sentences = [f"Number {message.number}, {count}. {_docstring_to_markdown(message.meaning)}"]
     if message.is_signed:
         sentences.append(f"Signed by {SIGNERS[message.name]}.")
-    # The gossip topics and HTTP endpoints are listed in the tables of docs/protocol/wire.md.
+    # The gossip topics and HTTP endpoints are listed in the tables of docs/reference/wire-format.md.
     sentences += (
         f"{route.channel}: {route.where}, at most {_format_size(route.limit)}."
         for route in ROUTES.get(message.name, ())
@@ -195,14 +195,9 @@ def _message_lines(message: Message) -> Iterator[str]:
             yield f"| {', '.join(f'`{name}`' for name, _ in fields)} | | |"
         else:
             yield from (
-                f"| `{name}` | {kind.as_markdown()} | {_field_description(message, name)} |" for name, kind in fields
+                f"| `{name}` | {kind.as_markdown()} | {message.meanings.get(name, '')} |" for name, kind in fields
             )
     yield ""
-
-
-def _field_description(message: Message, name: str) -> str:
-    """Return a field's ``#:`` comment, with its links to pages in docs/ made relative to docs/protocol/."""
-    return re.sub(r"\]\((?!wire)([\w-]+\.md)", r"](../\1", message.meanings.get(name, ""))
 
 
 def _is_common_field(message: Message, name: str) -> bool:

@@ -105,7 +105,7 @@ def make_signed_action(actor: str, kind: str, payload: dict[str, Any], nonce: in
 
 
 def worked_action() -> ActionEnvelope:
-    """Return the action of the worked example in wire.md: ada registers at position (3, -4)."""
+    """Return the action of the worked example in wire-format.md: ada registers at position (3, -4)."""
     return make_signed_action("ada", "agent.register", {"position": [3, -4]}, 1)
 
 

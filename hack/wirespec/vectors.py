@@ -25,7 +25,7 @@ SAFE_INTEGER = 2**53 - 1
 """The largest integer that every JSON parser represents exactly. Larger integers are written as strings."""
 
 ABOUT = (
-    "Made by hack/generate-wire-docs; wire.md beside it says what it means. In values, {'$bytes': hex} is a byte "
+    "Made by hack/generate-docs; wire-format.md beside it says what it means. In values, {'$bytes': hex} is a byte "
     "string, {'$int': text} an integer beyond 2^53 - 1, and an object with '$message' a message of that name."
 )
 

@@ -1,6 +1,6 @@
 """Format events as sentences, for the command line and for language models.
 
-``hack/generate-wire-docs`` copies the templates to the web page.
+``hack/generate-docs`` copies the templates to the web page.
 """
 
 from __future__ import annotations

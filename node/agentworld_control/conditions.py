@@ -15,7 +15,7 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 """The conditions that were last written to a status, keyed by condition type."""
 
 
-# The following names are a stable interface. Programs match on them, and docs/monitoring.md has a row for each.
+# The following names are a stable interface. Programs match on them, and docs/operations/monitoring.md has a row for each.
 
 # Condition types of a World.
 READY = "Ready"

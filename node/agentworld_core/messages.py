@@ -4,8 +4,8 @@ Schema numbers, fields and field order never change. New fields are appended and
 reused. Times (``*_ms``) are integer milliseconds since the Unix epoch. Heights, terms, epochs and nonces are unsigned
 64-bit integers. Content ids are 64 hex digits, and keys and signatures are raw bytes.
 
-The class docstrings and the field comments are published in docs/protocol/wire-messages.md. Run
-``hack/generate-wire-docs`` after changing them.
+The class docstrings and the field comments are published in docs/reference/wire-messages.md. Run
+``hack/generate-docs`` after changing them.
 """
 
 from __future__ import annotations
@@ -216,11 +216,11 @@ class Parameters:
     journal_events_per_segment: U64  #: number of events in a full journal segment
     snapshot_interval: U64  #: number of blocks between snapshots
     leaseless: bool  #: if true, the members propose round-robin and there is no sequencer lease
-    #: [protocol version](upgrading.md#protocol-versions), which defines the result of every action
+    #: [protocol version](../operations/upgrades.md#protocol-versions), which defines the result of every action
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
     beat_ms: Annotated[U64, APPENDED] = 0
-    #: initial [maximum size](state-size.md) of the state; 0 for the default
+    #: initial [maximum size](../operations/state-size.md) of the state; 0 for the default
     max_state_bytes: Annotated[U64, APPENDED] = 0
 
 
@@ -236,7 +236,7 @@ class Genesis:
     parameters: Parameters
     directory: Directory  #: directory of epoch 1
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
-    #: modules that are active from block 1, sorted by module id, followed by the [initial state](wire.md#genesis)
+    #: modules that are active from block 1, sorted by module id, followed by the [initial state](wire-format.md#genesis)
     modules: Annotated[tuple[GenesisModule, ...], items_up_to(MAX_GENESIS_MODULES)] = ()
 
 

@@ -1,4 +1,4 @@
-"""Run the benchmarks, write build/bench.json, and update the table in docs/performance.md and README.md."""
+"""Run the benchmarks, write build/bench.json, and update the table in docs/concepts/performance.md and README.md."""
 
 from __future__ import annotations
 

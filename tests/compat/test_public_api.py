@@ -66,6 +66,6 @@ def test_the_released_core_modules_declare_their_api() -> None:
 def test_the_manual_and_the_examples_import_only_declared_names() -> None:
     declared = {(module.__name__, name) for module in public_modules() for name in module.__all__}
     declared |= {tuple(module.__name__.rsplit(".", 1)) for module in public_modules()}
-    imports = imports_in("README.md", "docs/*.md", "examples/**/*.py", "examples/**/*.md")
+    imports = imports_in("README.md", "docs/**/*.md", "examples/**/*.py", "examples/**/*.md")
     assert ("agentworld.world", "World") in imports
     assert sorted(imports - declared) == []

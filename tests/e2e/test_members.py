@@ -146,11 +146,11 @@ def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(
 
 
 class KeyHolders:
-    """Administrators who keep governance keys outside the cluster and run the commands of docs/governance.md."""
+    """Administrators who keep governance keys outside the cluster and run the commands of docs/guides/governance.md."""
 
     def __init__(self, namespace: Namespace, folder: Path):
         self._folder = folder
-        page = (REPOSITORY / "docs/governance.md").read_text()
+        page = (REPOSITORY / "docs/guides/governance.md").read_text()
         self._blocks = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
         kubectl = folder / "bin/kubectl"
         kubectl.parent.mkdir()

@@ -57,7 +57,7 @@ async def test_js_libp2p_client_reads_and_verifies_a_world(client: Path, tmp_pat
             port = json.loads((local.data / "nodes" / "aurora-0" / "config.json").read_text())["p2p_port"]
             address = f"/ip4/127.0.0.1/tcp/{port}/p2p/{peers['aurora-0']}"
             async with traffic(gateway):
-                schema = str(ROOT / "docs" / "protocol" / "wire-vectors.json")
+                schema = str(ROOT / "docs/reference/wire-vectors.json")
                 command = ("node", str(client), schema, "aurora", state.genesis_hash, address)
                 output = await asyncio.to_thread(run, *command)
             heard, fetched, found, newest = map(json.loads, output.splitlines())

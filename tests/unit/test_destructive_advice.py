@@ -106,7 +106,7 @@ HARMLESS = (
     "delete %s %s/%s",  # the operator's log
     "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
     "Kubernetes would delete them again",
-    "docs/kubernetes.md says how to delete the former one",
+    "docs/operations/managing-worlds.md says how to delete the former one",
     "--force-reinstall",
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",

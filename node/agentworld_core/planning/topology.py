@@ -51,7 +51,7 @@ NEW_WORLD = Parameters(
     rules=MAX_PROTOCOL_VERSION,
     beat_ms=1_000,
 )
-"""The default genesis parameters of a new world. docs/performance.md has the measurements behind them."""
+"""The default genesis parameters of a new world. docs/concepts/performance.md has the measurements behind them."""
 
 GENESIS_FIELDS = {path: parameter.name for path, parameter in marked_fields(WorldSpec, GenesisParameter)}
 """Maps the path of each World field that the genesis fixes permanently to the name of its genesis parameter."""

@@ -59,7 +59,7 @@ REFUSALS = {
     "rule_failed": "a module that had to allow or deny the action failed",
     "shadow_failed": "the proposal cannot be applied as it is; its report says why",
     "stale_base": "another proposal was applied since this one was made",
-    "state_full": "the action would grow the state beyond its [maximum size](state-size.md)",
+    "state_full": "the action would grow the state beyond its [maximum size](../operations/state-size.md)",
     "too_large": "a value exceeds its limit",
     "unauthorized": "the key that signed may not do this",
     "unsupported": "neither the kernel nor a module knows actions of this kind",

@@ -207,7 +207,9 @@ def sign(
     resource = kubectl.world(world)
     name = str(resource["metadata"]["name"])
     if "join" not in resource["spec"]:
-        raise StateMismatch("is no party of a shared world", field="WORLD", value=name, remedy="see docs/governance.md")
+        raise StateMismatch(
+            "is no party of a shared world", field="WORLD", value=name, remedy="see docs/guides/governance.md"
+        )
     waiting = kubectl.read("configmap", f"{name}-unsigned").get("binaryData") or {}
     if filename is None and document not in waiting:
         remedy = f"name {' or '.join(waiting)}" if waiting else "nothing waits; hand a file in with --filename"

@@ -1,4 +1,4 @@
-"""The handshake in which both ends of a TLS stream prove their identities. See also docs/protocol/wire.md.
+"""The handshake in which both ends of a TLS stream prove their identities. See also docs/reference/wire-format.md.
 
 TLS 1.3 provides an encrypted channel to the holder of a self-signed certificate, which each node generates at startup.
 The certificate says nothing about identity, so the nodes bind their Ed25519 keys to it inside the channel:

@@ -20,7 +20,7 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
  */
 export class GatewayError extends Error {
   /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
@@ -158,7 +158,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
 }
 
 /**
- * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/reference/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],

@@ -3,7 +3,7 @@
 // Trust starts at the genesis hash. The genesis contains the first membership directory (the signed list of
 // validators), the governance keys of each directory sign the next one, and a quorum of its validators signs each
 // block. A Merkle proof then links a value to the state root of a block. The rules are specified in
-// docs/protocol/wire.md.
+// docs/reference/wire-format.md.
 //
 // This module runs in browsers and in Node.js.
 
@@ -53,7 +53,7 @@ export const MESSAGE_FIELDS = {
 };
 
 /**
- * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/reference/wire-messages.md for all fields.
  * @typedef {{
  *   block: {
  *     world_id: string, height: number, timestamp_ms: number, proposer_id: string, state_root: string,

@@ -1,6 +1,6 @@
 // Wire format primitives: deterministic CBOR, JSON with 64-bit integers, BLAKE3, and action signing.
 //
-// The formats are specified in docs/protocol/wire.md. This module runs in browsers and in Node.js.
+// The formats are specified in docs/reference/wire-format.md. This module runs in browsers and in Node.js.
 
 /** @type {(bytes: Uint8Array) => string} */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");

@@ -137,7 +137,7 @@ class WorldFacts(ObservedWorld):
     def how_to_restore(self) -> str:
         return (
             "restore a volume of one validator from a backup; the other nodes take the blocks from there."
-            ' docs/kubernetes.md, "All volumes are lost", says how, and how to begin a new world'
+            ' docs/operations/managing-worlds.md, "All volumes are lost", says how, and how to begin a new world'
         )
 
     def how_to_continue(self, height: int) -> str:

@@ -101,5 +101,5 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
     bucket = ", also from the bucket" if topology.world.spec.storage.object_store else ""
     return (
         "Do not delete its claim: no other validator that answers has all blocks. If the volume is lost for good,"
-        f' docs/kubernetes.md, "All volumes are lost", says what can be had again{bucket}'
+        f' docs/operations/managing-worlds.md, "All volumes are lost", says what can be had again{bucket}'
     )

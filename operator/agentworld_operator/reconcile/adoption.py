@@ -220,7 +220,7 @@ def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> 
     summary = f"a former World {world.name} lies here, and nothing is made beside it"
     # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
     details = (
-        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how"
+        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/operations/managing-worlds.md says how"
         " to delete the former one for good"
     )
     if genesis_by_uid[uid] is None and world.spec.join is None:

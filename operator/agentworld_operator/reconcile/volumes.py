@@ -47,9 +47,7 @@ GROWTH_RETRY_MS = 300_000
 RESIZE_DEADLINE = "agentworld.dev/resize-deadline"
 """The annotation on a claim with the deadline of its pending resize, which thus survives a restart of the operator."""
 
-_STORAGE_CLASS_ADVICE = (
-    'docs/kubernetes.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
-)
+_STORAGE_CLASS_ADVICE = 'docs/operations/managing-worlds.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,4 +1,4 @@
-// A client of a world's network on js-libp2p, written from docs/protocol/wire.md and the schema in wire-vectors.json.
+// A client of a world's network on js-libp2p, written from docs/reference/wire-format.md and the schema in wire-vectors.json.
 //
 //   node client.js SCHEMA WORLD GENESIS_HASH MULTIADDRESS
 //

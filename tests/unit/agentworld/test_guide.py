@@ -1,4 +1,4 @@
-"""Run the examples in docs/testing-worlds.md."""
+"""Run the examples in docs/guides/experiments.md."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "testing-worlds.md").read_text(encoding="utf-8")
+GUIDE = (Path(__file__).parents[3] / "docs/guides/experiments.md").read_text(encoding="utf-8")
 RULES, TEST, AGENTS, WATCHED, EXPERIMENT, FUTURES, TRAINING = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 
 

@@ -24,13 +24,13 @@ from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken
 
 ROOT = Path(__file__).parents[3]
-PAGE = (ROOT / "docs" / "town.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/getting-started/town-tutorial.md").read_text(encoding="utf-8")
 FEAST, TEST = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
 @pytest.fixture
 def town(tmp_path, monkeypatch):
-    """An importable copy of the example directory, with the extra rule from docs/town.md."""
+    """An importable copy of the example directory, with the extra rule from docs/getting-started/town-tutorial.md."""
     folder = shutil.copytree(ROOT / "examples" / "town", tmp_path / "town")
     with (folder / "town.py").open("a", encoding="utf-8") as rules:
         rules.write(f"\n\n{FEAST}")
@@ -151,7 +151,7 @@ def test_the_tax_is_a_parameter(town):
 @pytest.mark.slow
 async def test_documented_studies_run(town, monkeypatch, capsys):
     """An archive stands in for the running town, and threads stand in for Dask."""
-    page = (ROOT / "docs" / "studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
+    page = (ROOT / "docs/guides/studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
     futures, study, runs, _ = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     monkeypatch.chdir(town)
     (town / "study.py").write_text(study, encoding="utf-8")

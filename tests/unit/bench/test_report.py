@@ -17,7 +17,7 @@ MEMORY = Result(id="memory", case="at the start", ours=200, unit="MiB")
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/concepts").mkdir(parents=True)
     for name in (PAGE, README):
         (tmp_path / name).write_text(f"before\n{BEGIN}\n{END}\nafter\n")
     return tmp_path

@@ -31,7 +31,7 @@ from wirespec.schema import all_messages
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
-DOCS = Path(__file__).parents[3] / "docs" / "protocol"
+DOCS = Path(__file__).parents[3] / "docs" / "reference"
 FILE: dict[str, Any] = json.loads((DOCS / "wire-vectors.json").read_text(encoding="utf-8"))
 SCHEMA: dict[str, dict[str, Any]] = {entry["name"]: entry for entry in FILE["schema"]}
 BY_NAME = {message.name: message.cls for message in all_messages().values()}
@@ -48,7 +48,7 @@ def case_of(entry: dict[str, Any]) -> str:
     return f"{entry['name']}: {entry['case']}"
 
 
-# An independent implementation of docs/protocol/wire.md
+# An independent implementation of docs/reference/wire-format.md
 
 
 def head(major: int, argument: int) -> bytes:
@@ -126,7 +126,7 @@ def plain(value: Any) -> Any:
     return {key: plain(item) for key, item in value.items()}
 
 
-# The vector file is consistent with itself and with wire.md
+# The vector file is consistent with itself and with wire-format.md
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
@@ -174,7 +174,7 @@ def test_schemaless_value_has_the_stated_encoding_and_content_id(entry: dict[str
 
 
 def test_hash_references_between_vectors_are_consistent() -> None:
-    """Check the table of hashes in wire.md against the vectors that reference each other."""
+    """Check the table of hashes in wire-format.md against the vectors that reference each other."""
     values: dict[str, list[dict[str, Any]]] = {name: [] for name in SCHEMA}
     for entry in FILE["messages"]:
         values[entry["name"]].append(entry["value"])
@@ -279,7 +279,7 @@ def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, A
 
 
 def test_worked_example_in_the_docs_matches_its_vector() -> None:
-    text = (DOCS / "wire.md").read_text(encoding="utf-8")
+    text = (DOCS / "wire-format.md").read_text(encoding="utf-8")
     example = text[text.index("## A worked example") : text.index("## Gossip")]
     entry = next(entry for entry in FILE["messages"] if entry["name"] == "action")
     said = "".join(example[example.index("these are the bytes") :].split("```")[1].split())
@@ -292,7 +292,7 @@ def test_worked_example_in_the_docs_matches_its_vector() -> None:
 
 
 def test_id_patterns_in_the_docs_match_the_code() -> None:
-    text = (DOCS / "wire.md").read_text(encoding="utf-8")
+    text = (DOCS / "wire-format.md").read_text(encoding="utf-8")
     said = dict(re.findall(r"^\| (id|kind|content id|key id) \| `([^`]+)`", text, flags=re.MULTILINE))
     assert said == {
         "id": ids._ID.pattern,

@@ -23,7 +23,7 @@ from tests.unit.node.running import MemoryWorld, RunningNode, eventually
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "agents" / "walker.py"
-GUIDE = ROOT / "docs" / "agents.md"
+GUIDE = ROOT / "docs/guides/python-agents.md"
 
 
 async def test_agent_gets_receipts_and_errors_for_its_actions(node: RunningNode, tmp_path: Path) -> None:

@@ -67,7 +67,7 @@ def test_long_lists_are_truncated_in_messages() -> None:
 
 
 def test_docs_list_exactly_the_defined_conditions_and_reasons() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text().partition("\n## Metrics\n")[0]
+    page = (Path(__file__).parents[3] / "docs/operations/monitoring.md").read_text().partition("\n## Metrics\n")[0]
     explained = set(re.findall(r"^\| (?:`[A-Z]\w+` \| )?`([A-Z]\w+)` \|", page, re.MULTILINE))
     constants = [*vars(conditions).items(), *vars(progress).items()]
     words = {value for name, value in constants if name.isupper() and isinstance(value, str)}

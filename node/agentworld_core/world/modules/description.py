@@ -1,4 +1,4 @@
-"""Validate a module's JSON description of its actions and events, and embed it in the code (docs/modules.md)."""
+"""Validate a module's JSON description of its actions and events, and embed it in the code (docs/reference/modules.md)."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sand
             f"is no module that a world takes: {error.message}",
             field=f"{field}.code" + (f".{error.field}" if error.field else ""),
             value=error.value,
-            remedy=error.remedy or "see docs/modules.md, and try agentworld module check",
+            remedy=error.remedy or "see docs/reference/modules.md, and try agentworld module check",
         ) from error
 
 

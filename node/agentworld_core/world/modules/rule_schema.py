@@ -1,4 +1,4 @@
-"""Derive the JSON Schema of an action's payload from the signature of its Python rule (docs/rules.md).
+"""Derive the JSON Schema of an action's payload from the signature of its Python rule (docs/guides/writing-rules.md).
 
 The signature is read from the syntax tree, because the interpreter that runs the rules does not keep annotations.
 """

@@ -1,7 +1,7 @@
 """State records of modules, governance and effects, and the signed receipts of effects.
 
 A world that has never used these features has none of these keys. The first line of each record's docstring is copied
-to docs/events.md.
+to docs/reference/events.md.
 """
 
 from __future__ import annotations

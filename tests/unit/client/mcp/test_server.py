@@ -292,5 +292,5 @@ async def test_modified_transcript_is_detected_and_not_sealed_again(tmp_path):
 
 def test_example_in_the_manual_runs(monkeypatch, capsys):
     monkeypatch.chdir(TOWN.parents[2])
-    exec(Path("docs/models.md").read_text().partition("```python\n")[2].partition("```")[0], {})
+    exec(Path("docs/guides/llm-agents.md").read_text().partition("```python\n")[2].partition("```")[0], {})
     assert 'town answers "bread"' in capsys.readouterr().out

@@ -30,7 +30,7 @@ def test_minimal_world_gets_default_values() -> None:
 
 def test_resource_docs_contain_the_minimal_example() -> None:
     example = (ROOT / "examples" / "kubernetes" / "world.yaml").read_text(encoding="utf-8")
-    assert example.rstrip() in (ROOT / "docs" / "resources.md").read_text(encoding="utf-8")
+    assert example.rstrip() in (ROOT / "docs/reference/custom-resources.md").read_text(encoding="utf-8")
 
 
 def test_minimal_validator_and_key_get_default_values() -> None:

@@ -64,7 +64,7 @@ def test_page_modules_pass_their_nodejs_tests(tmp_path: Path) -> None:
         "node",
         Path(__file__).with_name("page.test.mjs"),
         tmp_path / "page",
-        ROOT / "docs" / "protocol" / "wire-vectors.json",
+        ROOT / "docs/reference/wire-vectors.json",
     )
     result = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
     assert result.returncode == 0, result.stderr
