@@ -53,7 +53,10 @@ _COMMON_FIELDS = {
 
 
 def wire_sections() -> dict[str, str]:
-    """Return the generated sections of docs/reference/wire-format.md by name. Exit if a route names an unknown message."""
+    """Return the generated sections of docs/reference/wire-format.md by name.
+
+    Exit if a route names an unknown message.
+    """
     known = {message.name for message in all_messages().values()}
     unknown = {*ROUTES, *itertools.chain(*REQUESTS.values())} - {*known, *RAW_BODIES}
     if unknown:
@@ -82,8 +85,6 @@ def message_sections() -> dict[str, str]:
     if signed != SIGNERS.keys():
         raise SystemExit(f"hack/wirespec/routes.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
     return {
-        "wire codes": _wire_codes(),
-        "errors": _table(("code", "wire code", "HTTP status", "meaning"), _error_rows()),
         "numbers": ", ".join(f"{number} {_link(message.name)}" for number, message in all_messages().items()) + "\n",
         "repeated fields": _table(("field", "type", "meaning"), _common_field_rows()),
         "messages": "\n".join(line for message in all_messages().values() for line in _message_lines(message)),
