@@ -99,6 +99,10 @@ format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/python hack/generate-resources
 	@$(BIN)/python hack/generate-docs
 
+.PHONY: docs
+docs: setup ## Build the manual into build/site, and fail on dead links; SERVE=1 serves it at http://127.0.0.1:8000
+	@$(BIN)/mkdocs $(if $(SERVE),serve,build)
+
 .PHONY: snapshots
 snapshots: setup kubernetes-tools ## Regenerate the snapshots of messages; ARGS=tests/unit/operator for one directory
 	@$(BIN)/python -m pytest --snapshot-update $(or $(ARGS),$$(git grep -l --untracked -w text_snapshot -- '*/test_*.py'))
@@ -108,8 +112,8 @@ types: setup ## mypy, strict, for all source; tests need no types
 	@$(BIN)/mypy
 
 .PHONY: static
-static: setup ## Lint and types, at the same time
-	@$(MAKE) --jobs=2 --output-sync lint types
+static: setup ## Lint, types and the manual, at the same time
+	@$(MAKE) --jobs=2 --output-sync types lint docs
 
 .PHONY: unit
 unit: setup ## Tests without processes, sockets or clusters
