@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import textwrap
 from collections.abc import Callable
 from enum import Enum
 from importlib import import_module
@@ -32,14 +33,24 @@ from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.local_worlds import explain_unreachable
 from agentworld_node.cli.options import OutputOption
-from agentworld_node.cli.registry import MODULES, SECTIONS
+from agentworld_node.cli.registry import ALIASES, MODULES, SECTIONS
 from agentworld_node.cli.release import checked_version, print_version
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 
+EXIT_CODES = {
+    0: "success",
+    FAILED: "failed or rejected",
+    USAGE: "usage error",
+    NO_ANSWER: "no response or timeout",
+    NOT_VERIFIED: "verification failed",
+    INTERRUPTED: "interrupted",
+}
+
 _EPILOG = (
-    "Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 no answer or too late, 4 verification failed,"
-    " 130 interrupted. AGENTWORLD_GATEWAY sets the default of --gateway, AGENTWORLD_DEBUG=1 shows tracebacks."
+    "Run `agentworld COMMAND --help` for the options of a command.\n\n"
+    f"Exit codes: {', '.join(f'{code} {meaning}' for code, meaning in EXIT_CODES.items())}.\n\n"
+    "Set AGENTWORLD_GATEWAY to change the default of --gateway, and AGENTWORLD_DEBUG=1 to show tracebacks."
 )
 
 
@@ -72,6 +83,12 @@ class Command(TyperCommand):
                 with formatter.section(f"{kind.capitalize()}s"):
                     formatter.write_dl(section_rows)
 
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002 - the examples are always the same
+        """Write the examples, which ``command`` stores as the epilog. They are not wrapped, so they can be copied."""
+        if self.epilog:
+            with formatter.section("Examples"):
+                formatter.write(textwrap.indent(self.epilog, "  ") + "\n")
+
 
 class Group(TyperGroup):
     """A command group that lists its commands with untruncated summaries, however narrow the terminal is."""
@@ -91,9 +108,9 @@ class Group(TyperGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write the help section that lists the subcommands."""
-        listed = [(name, self.get_command(ctx, name)) for name in self.list_commands(ctx)]
+        listed = [(name, self.commands[name]) for name in self.list_commands(ctx)]
         with formatter.section("Commands"):
-            formatter.write_dl([(name, command.get_short_help_str(1000)) for name, command in listed if command])
+            formatter.write_dl([(name, item.get_short_help_str(1000)) for name, item in listed if not item.hidden])
 
 
 class LazyGroup(Group):
@@ -142,7 +159,11 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
     """Create a group of subcommands named ``name`` inside the group ``within``."""
-    group = typer.Typer(cls=Group, help=summary, no_args_is_help=True)
+    # The group's own name is its full path, by which ``command`` finds aliases. ``add_typer`` overrides it for users.
+    path = f"{within.info.name} {name}"
+    group = typer.Typer(name=path, cls=Group, help=summary + _alias_note(path), no_args_is_help=True)
+    if alias := ALIASES.get(path):
+        within.add_typer(group, name=alias, hidden=True)
     within.add_typer(group, name=name)
     return group
 
@@ -162,6 +183,9 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
     The command gets an ``--output`` option. The function returns an Answer, which is printed in that format and sets
     the exit code. A function that prints while it runs declares an ``output`` parameter itself, and may return None. An
     AgentWorldError is printed as one line or as JSON, and mapped to an exit code.
+
+    The function's docstring is the help text, and may end with an ``Examples:`` section of shell commands. Aliases of
+    the command and its options are taken from ``registry.ALIASES``.
     """
 
     def register(function: _Function) -> _Function:
@@ -189,8 +213,11 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
                 answer.show()
             raise typer.Exit(answer.exit_code)
 
+        command_name = name or function.__name__.replace("_", "-")
+        path = f"{group.info.name} {command_name}"
         for parameter in signature.parameters.values():
             _set_default_metavar(parameter)
+            _add_option_alias(path, parameter)
         # Make all parameters keyword-only. typer passes keywords anyway, and a required parameter may then follow an
         # optional one.
         keyword = inspect.Parameter.KEYWORD_ONLY
@@ -201,10 +228,29 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
         # typer also reads the annotations, so they must match the new signature.
         run.__annotations__ = {key: item.annotation for key, item in parameters.items()}
         del run.__wrapped__
-        group.command(name, cls=Command)(run)
+        description, _, examples = (inspect.getdoc(function) or "").partition("\n\nExamples:\n")
+        description, examples = description + _alias_note(path), textwrap.dedent(examples)
+        if alias := ALIASES.get(path):
+            group.command(alias, cls=Command, help=description, epilog=examples, hidden=True)(run)
+        group.command(command_name, cls=Command, help=description, epilog=examples)(run)
         return function
 
     return register
+
+
+def _alias_note(path: str) -> str:
+    """Return the help paragraph that names the alias of a command, or an empty string if it has none."""
+    alias = ALIASES.get(path)
+    return f"\n\n`{path}` is also available as `{path.rpartition(' ')[0]} {alias}`." if alias else ""
+
+
+def _add_option_alias(command_path: str, parameter: inspect.Parameter) -> None:
+    """If the registry has an alias for this option, accept it too, and mention it in the option's help."""
+    for option in get_args(parameter.annotation)[1:]:
+        # Inside Annotated, typer stores the first name of an option in ``default``.
+        if alias := ALIASES.get(f"{command_path} {option.default}"):
+            option.param_decls = (*option.param_decls, alias)
+            option.help += f" Also available as {alias}."
 
 
 def _set_default_metavar(parameter: inspect.Parameter) -> None:

@@ -105,7 +105,7 @@ async def status(
 
 
 @command(plugin)
-def writer(
+def leader(
     world: Name = None,
     to: Annotated[str | None, typer.Option("--to", help="The Validator that is to be the writer from now on.")] = None,
     namespace: Namespace = "",
@@ -166,13 +166,13 @@ def _transfer_events(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
 
 
 @command(plugin)
-def roll(world: Name = None, namespace: Namespace = "", context: Context = "") -> Answer:
+def restart(world: Name = None, namespace: Namespace = "", context: Context = "") -> Answer:
     """Restart all pods of a World one at a time, while the World keeps running."""
     kubectl = Kubectl(namespace=namespace, context=context)
     resource, now_ms = kubectl.world(world), unix_ms()
     name, restarted_at = str(resource["metadata"]["name"]), timestamp(now_ms)
     kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{RESTARTED_AT}={restarted_at}")
-    blocker = missing_operator_warning(kubectl) or _roll_blocker(resource["spec"], now_ms=now_ms)
+    blocker = missing_operator_warning(kubectl) or _restart_blocker(resource["spec"], now_ms=now_ms)
     progress = (
         f"not all pods of {name} restart yet: {blocker}" if blocker else f"the pods of {name} restart one at a time"
     )
@@ -180,7 +180,7 @@ def roll(world: Name = None, namespace: Namespace = "", context: Context = "") -
     return Answer({"world": name, "restarted_at": restarted_at, "message": message}, lambda: print_line(message))
 
 
-def _roll_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
+def _restart_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
     """Return the reason why a World's spec delays a rolling restart, or an empty string if it does not."""
     for field in ("hibernated", "paused"):
         if spec.get(field):

@@ -1,4 +1,4 @@
-"""The list of ``agentworld`` commands, with the sections, order and summaries of ``agentworld --help``.
+"""The list of ``agentworld`` commands, with the sections and summaries of ``agentworld --help``, and all aliases.
 
 The list lets the program show its help without importing any command. To add a command, list it here and create
 ``commands/NAME.py``.
@@ -10,66 +10,81 @@ import keyword
 
 SECTIONS: dict[str, dict[str, str]] = {
     "Run a world on this machine": {
-        "up": "Start a world: a small one unless you say more",
-        "status": "Show how a world and its nodes are",
-        "list": "List the worlds of this machine",
-        "init": "Write the manifests of a small world, to edit them",
-        "apply": "Change a world that runs, from its manifests",
-        "time": "Pause a world, let it make one step, or let it run faster",
-        "share": "Invite others into a world: links to look and to play",
-        "down": "Stop a world; its data stays",
-        "restore": "Make a world again from its bucket",
-        "fork": "Begin another future: a world of your own, from any height of any world",
-        "reset": "Start a world over: delete its past and its keys",
+        "up": "Create or resume a world",
+        "status": "Show the status of a world and its nodes",
+        "list": "List the worlds on this machine",
+        "init": "Create world.yaml with the manifests of a minimal world",
+        "apply": "Apply manifests to a running world",
+        "time": "Pause, step, resume or speed up a world",
+        "share": "Share a world through links for viewing and playing",
+        "down": "Stop a world and keep its data",
+        "restore": "Restore a world from its bucket",
+        "fork": "Create a new world from any height of another world",
+        "reset": "Delete the blocks and keys of a world, to start over",
     },
-    "Run a world with others": {
-        "card": "Make the keys of your party, and a card that says who you are",
-        "found": "Found a world with the parties of some cards",
+    "Run a world with other parties": {
+        "card": "Create your party's keys and its public identity card",
+        "bootstrap": "Create a shared world from the cards of its parties",
         "invite": "Print the invitation to a shared world",
-        "join": "Run your part of a shared world, by its invitation",
+        "join": "Join a shared world by invitation, and run your nodes",
     },
     "Act in a world": {
-        "keys": "Make and look at keys",
+        "keys": "Generate, show and list keys",
         "submit": "Sign and submit actions",
-        "head": "Show the newest block",
-        "follow": "Show what happens, block by block",
-        "events": "Print what has happened as a table",
-        "types": "Print the actions and events of a world as types for Python or TypeScript",
-        "mcp": "Let language models live in a world, by the Model Context Protocol",
+        "head": "Show the latest block",
+        "follow": "Stream blocks and their events",
+        "events": "Print past events as CSV or JSON",
+        "types": "Generate Python or TypeScript types for actions and events",
+        "mcp": "Run a Model Context Protocol (MCP) server for LLM agents",
     },
     "Audit a world": {
-        "observe": "Watch a world from anywhere, with one address and the hash of its genesis",
-        "show": "Look at an archive in a browser",
-        "verify": "Check or replay a world, trusting nothing but its genesis",
-        "inspect": "Look at a block, a value or a receipt, with what proves it",
-        "diff": "Show what changed in the state between two heights",
-        "compare": "Find where two sources of a world part",
-        "export": "Write a world into an archive",
-        "import": "Make the data folder of a node from an archive",
-        "directory": "Who could sign at which height, with the proof",
-        "audit": "A node's log of accepted and refused keys",
-        "evidence": "Proofs that a validator voted twice",
-        "records": "Check records of what models read and did against the ledger",
-        "revocations": "See whether all validators know which keys are revoked",
+        "observe": "Follow a remote world with a local read-only node",
+        "show": "View an archive in the web UI",
+        "verify": "Verify or replay a world, trusting only its genesis",
+        "inspect": "Show a block, state value or receipt, with its proof",
+        "diff": "Show how the state changed between two heights",
+        "compare": "Find where two copies or forks of a world diverge",
+        "export": "Export a world to an archive",
+        "import": "Create a node's data directory from an archive",
+        "directory": "Show, verify and restore the membership directory",
+        "audit": "Follow, export and verify a node's audit log",
+        "evidence": "List and verify proofs that a validator voted twice",
+        "transcripts": "Verify the transcripts of LLM agents against the ledger",
+        "revocations": "Check that all validators agree on the revoked keys",
     },
-    "Change its rules": {
-        "dev": "Write rules: each save is in force a moment later",
-        "module": "Try, bring in and look at modules",
+    "Change rules and membership": {
+        "dev": "Develop rules, reloading them on every save",
+        "module": "Build, test, publish and list modules",
         "proposal": "Propose, approve and apply changes",
-        "governance": "Sign who is a member and which keys count, also without a network",
-        "effect": "What modules ask for outside of the world",
+        "governance": "Prepare and sign membership changes and key revocations",
+        "effect": "List and settle the external effects that modules request",
     },
-    "Look after nodes": {
-        "node": "Run one node",
-        "network": "See who is connected, who has what, and what is wrong",
-        "consensus": "See how the next block is decided",
-        "writer": "Choose the writer, which orders the actions",
-        "alerts": "See whether alerts arrive, and test where they go",
-        "dead-letters": "Alerts that no sink took: see them, send them again, drop them",
-        "store": "Check, mend and shrink the data folder of a node",
+    "Operate nodes": {
+        "node": "Run a single node",
+        "network": "Show peers, locate content and diagnose connectivity",
+        "consensus": "Show the state of the current consensus round",
+        "leader": "Transfer leadership to another validator",
+        "alerts": "Check alert delivery, and send a test alert",
+        "dead-letters": "List, replay and delete undelivered alerts",
+        "store": "Check, repair, copy and clean up a node's data directory",
         "version": "Print the version",
     },
 }
+
+ALIASES = {
+    "agentworld bootstrap": "found",
+    "agentworld leader": "writer",
+    "agentworld transcripts": "records",
+    "agentworld proposal dry-run": "shadow",
+    "agentworld inspect rows --prefix": "--begins",
+    "agentworld mcp --rate-limit": "--limit",
+    "kubectl agentworld leader": "writer",
+    "kubectl agentworld restart": "roll",
+}
+"""The commands and options that were released under another name, each with that name.
+
+Both names behave identically. Command lists and shell completion of commands offer only the current name.
+"""
 
 
 def _module_name(command: str) -> str:
@@ -81,3 +96,5 @@ def _module_name(command: str) -> str:
 
 
 MODULES = {command: _module_name(command) for section in SECTIONS.values() for command in section}
+"""The module of each top-level command, by its name or alias."""
+MODULES |= {alias: MODULES[name] for name in MODULES if (alias := ALIASES.get(f"agentworld {name}"))}

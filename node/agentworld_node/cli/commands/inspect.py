@@ -75,7 +75,7 @@ async def state(
 async def rows(
     module: Annotated[str, typer.Argument(metavar="MODULE", help="Default: the tables of all modules.")] = "",
     table: Annotated[str, typer.Argument(metavar="TABLE", help="Default: all tables, each with its size.")] = "",
-    begins: Annotated[str, typer.Option("--begins", help="Only rows whose keys begin so.")] = "",
+    key_prefix: Annotated[str, typer.Option("--prefix", help="List only the rows whose keys have this prefix.")] = "",
     after: Annotated[str, typer.Option("--after", help="Only rows behind this key.")] = "",
     limit: Annotated[int, typer.Option("--limit", min=1, max=10_000, help="How many at most.")] = 50,
     genesis_hash: GenesisHash = None,
@@ -104,7 +104,9 @@ async def rows(
                 ),
             )
         prefix = f"row/{module}/{table}/"
-        page = await inspector.entries(prefix + begins, after=after and prefix + after, most=limit + 1, height=height)
+        page = await inspector.entries(
+            prefix + key_prefix, after=after and prefix + after, most=limit + 1, height=height
+        )
     listed = {key.removeprefix(prefix): value for key, value in [*page["entries"].items()][:limit]}
     last_key = [*listed][-1] if len(page["entries"]) > limit else None
     count = counts.get((module, table), 0)
@@ -113,7 +115,7 @@ async def rows(
         shown = [(key, value_text(value)) for key, value in listed.items()]
         print_rows([f"{module}/{table}", f"{len(listed)} of {count} rows"], shown)
         if last_key is not None:
-            prefix_option = ("--begins", begins) if begins else ()
+            prefix_option = ("--prefix", key_prefix) if key_prefix else ()
             next_page = format_command(
                 "inspect", "rows", module, table, *prefix_option, "--after", last_key, gateway=gateway
             )

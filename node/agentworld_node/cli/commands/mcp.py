@@ -43,7 +43,12 @@ async def mcp(
         Path | None, typer.Option(metavar="FOLDER", help="Write what each reads and does, with its hash in the ledger.")
     ] = None,
     model: Annotated[str, typer.Option(metavar="NAME", help="Which model plays, for the record.")] = "",
-    limit: Annotated[int, typer.Option(min=1, help="Calls a second for each agent; four times as many at once.")] = 5,
+    limit: Annotated[
+        int,
+        typer.Option(
+            "--rate-limit", min=1, help="Tool calls per second for each agent, with bursts of four times as many."
+        ),
+    ] = 5,
     refusals_as_results: Annotated[
         bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
     ] = False,

@@ -98,7 +98,7 @@ async def propose_state_limit(
 
 
 @command(proposal_app)
-async def shadow(
+async def dry_run(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
     """Check a proposal in a dry run, without applying it, and show the report.

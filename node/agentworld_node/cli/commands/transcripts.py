@@ -1,4 +1,4 @@
-"""The ``agentworld records`` command."""
+"""The ``agentworld transcripts`` command."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from agentworld_node.cli.world_sources import open_source
 
 
 @command(app)
-async def records(
+async def transcripts(
     files: Annotated[
         list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
     ],

@@ -1,4 +1,4 @@
-"""The ``agentworld found`` command."""
+"""The ``agentworld bootstrap`` command."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from agentworld_node.supervisor.world_dir import WorldDir
 
 
 @command(app)
-def found(
+def bootstrap(
     world: Annotated[str, typer.Argument(help="The id of the new world.")],
     cards: Annotated[list[str], CardArgument],
     *,

@@ -1,6 +1,6 @@
-"""The ``agentworld writer transfer`` command, which moves the sequencer's lease to another validator.
+"""The ``agentworld leader transfer`` command, which moves the sequencer's lease to another validator.
 
-The sequencer is the leader that orders actions. The command line calls it the writer.
+The sequencer is the leader that orders actions. The HTTP API calls it the writer.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from agentworld_node.cli.output import console
 
 REQUEST_VALIDITY_MS = 60_000
 
-writer_app = command_group("writer", "Choose the writer, which orders the actions.")
+leader_app = command_group("leader", "Manage the leader, the validator that orders actions.")
 
 
-@command(writer_app, "transfer")
+@command(leader_app, "transfer")
 async def transfer(
     to: Annotated[str, typer.Option("--to", help="The validator that is to be the writer, by its id.")],
     key: Annotated[
