@@ -1,6 +1,6 @@
-"""A small language model that is told nothing but an address: ``TOKEN=… python play.py ADDRESS [SECONDS] [MODEL]``.
+"""Let a small language model play in a world through MCP: ``TOKEN=… python play.py ADDRESS [SECONDS] [MODEL]``.
 
-It needs ``pip install mcp torch transformers``, and nothing of agent-world. All that it reads comes from the server.
+Requires ``pip install mcp torch transformers``, but not agent-world. The whole prompt comes from the MCP server.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ NEWS = [
     *("{} saw a bear", "{} gives a feast", "Rex stole a loaf from {}", "{} is in love with {}", "{} owes {} gold"),
     *("{} has lost a sheep", "{} sings at night", "{} wants to be mayor", "wool will be dear", "rain is coming"),
 ]
-START = "`agentworld dev town.py looks.py` starts it, in another terminal"
+START = "run `agentworld dev town.py looks.py` in another terminal"
 SIDE = 60
 DICE = random.Random()
 
@@ -82,7 +82,7 @@ async def main(connect: Callable[..., Any] = connect) -> None:
     """Lets all arrive, live and answer."""
     async with connect(agents=NAMES) as folk:
         if "town" not in (await folk[0].client.description())["modules"]:
-            print(f"This world has no town yet, and people wait for it: {START}", flush=True)
+            print(f"Waiting for the town rules, which are not deployed in this world yet: {START}", flush=True)
         await asyncio.gather(*(arrive(one, number) for number, one in enumerate(folk)))
         print(f"{len(folk)} people live in the town", flush=True)
         await asyncio.gather(live(folk), *map(answer, folk))
@@ -93,6 +93,6 @@ if __name__ == "__main__":
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(main())
     except GatewayUnreachable as error:
-        sys.exit(f"No town is there ({error.message}): {START}. AGENTWORLD_GATEWAY names another address.")
+        sys.exit(f"Cannot reach the town ({error.message}): {START}. Set AGENTWORLD_GATEWAY to use another URL.")
     except AgentWorldError as error:
-        sys.exit(f"The people cannot go on: {error}")
+        sys.exit(f"The agents stopped with an error: {error}")

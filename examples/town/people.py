@@ -71,4 +71,4 @@ if __name__ == "__main__":
     try:
         asyncio.run(main(*map(int, sys.argv[1:])))
     except AgentWorldError as error:
-        sys.exit(f"The people cannot go on: {error}")
+        sys.exit(f"The agents stopped with an error: {error}")

@@ -85,8 +85,8 @@ class ConnectedAgent:
                 else:
                     raise
         if is_taken:
-            remedy = "use the key that registered it, or another id"
-            raise Unauthorized("belongs to another key", field="agent", value=self.id, remedy=remedy)
+            remedy = "use the key that registered this agent, or choose a different ID"
+            raise Unauthorized("is registered with a different key", field="agent", value=self.id, remedy=remedy)
 
     async def leave(self) -> Receipt:
         """Remove the agent from the world and return the receipt. ``register`` brings the agent back.
@@ -241,7 +241,7 @@ async def connected(
         raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
     names = [*(agents or ())] if agent is None else [agent]
     if duplicates := [name for name, count in Counter(names).items() if count > 1]:
-        raise InvalidField("is named twice", field="agent", value=duplicates[0])
+        raise InvalidField("is listed more than once", field="agent", value=duplicates[0])
     signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
     genesis = await client.genesis()
     connected_agents = [ConnectedAgent(client, signing(name, signer, genesis)) for name in names]
@@ -272,7 +272,9 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         if refused is not None and not refused.get("retryable") and "waiting" not in refused:
             raise ActionNotTaken(refused["code"], refused["message"], remedy=refused.get("remedy"))
         if now() > deadline:
-            raise OutcomeUnknown("is not committed yet" if refused is None else refused["message"], action=action)
+            raise OutcomeUnknown(
+                "the action is not committed yet" if refused is None else refused["message"], action=action
+            )
         await asyncio.sleep(MIN_BACKOFF_SECONDS)
 
 

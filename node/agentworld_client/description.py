@@ -108,8 +108,8 @@ def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: di
 def field_text(payload: Mapping[str, Any], name: str) -> str:
     """Return the help text for the field ``name`` of a payload schema: its type, its purpose, and if it is optional."""
     schema = payload["properties"][name]
-    default = f", for {json.dumps(schema['default'], ensure_ascii=False)}" if "default" in schema else ""
-    optional_note = "" if name in payload.get("required", ()) else f"may be left out{default}"
+    default = f", defaults to {json.dumps(schema['default'], ensure_ascii=False)}" if "default" in schema else ""
+    optional_note = "" if name in payload.get("required", ()) else f"optional{default}"
     return "; ".join(filter(None, (meaning(schema) or "any value", schema.get("description"), optional_note)))
 
 

@@ -50,7 +50,7 @@ async def read_effect(client: GatewayClient, intent: int) -> EffectRecord:
     """Return the record of the pending effect with number ``intent``. Raise NotFound if it is not pending."""
     effect = await read_record(client, EffectRecord, intent)
     if effect is None:
-        raise NotFound("no such effect waits for a receipt", field="effect", value=intent)
+        raise NotFound("does not exist or is no longer pending", field="effect", value=intent)
     return effect
 
 
@@ -66,9 +66,9 @@ async def read_params(client: GatewayClient, intent: int, effect: EffectRecord) 
         if event.kind == EFFECT_QUEUED and isinstance(payload, dict) and payload.get("intent") == intent:
             params: Value = payload["params"]
             if params_hash_of(params) != effect.params_hash:
-                raise HashMismatch("are not those of the effect", field="params", value=effect.params_hash)
+                raise HashMismatch("do not match the effect's parameter hash", field="params", value=effect.params_hash)
             return params
-    raise NotFound(f"block {effect.tick} queues no such effect", field="effect", value=intent)
+    raise NotFound(f"was not queued in block {effect.tick}", field="effect", value=intent)
 
 
 class EffectWorker:

@@ -41,7 +41,7 @@ class GatewayError(AgentWorldError):
 
     def __init__(self, document: dict[str, Any], *, status: int):
         super().__init__(
-            str(document.get("message", "the gateway refused the request")),
+            str(document.get("message", "the gateway rejected the request")),
             field=document.get("field"),
             value=document.get("value"),
             remedy=document.get("remedy"),
@@ -100,7 +100,7 @@ class OutcomeUnknown(TimedOut):
     """
 
     code: ClassVar[str] = "outcome_unknown"
-    _REMEDY = "see whether it was taken before you do it again; the same signed action can be submitted again"
+    _REMEDY = "check whether the action was committed before you repeat it; resubmitting the same signed action is safe"
 
     def __init__(self, message: str, *, action: ActionEnvelope):
         super().__init__(message, field="action_id", value=action.action_id, remedy=self._REMEDY)
@@ -147,8 +147,8 @@ class VerificationFailed(AgentWorldError):
 _HTTP_TOO_LARGE = 413
 _HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
-_NO_TLS_REMEDY = "a gateway itself speaks http, not https"
-_WRONG_ADDRESS_REMEDY = "give the address of a gateway; the one of a world on this machine is in `agentworld list`"
+_NO_TLS_REMEDY = "a gateway itself serves plain HTTP, so try http:// instead of https://"
+_WRONG_ADDRESS_REMEDY = "use the URL of a gateway; `agentworld list` shows the URLs of local worlds"
 
 
 def checked_addresses(text: str) -> list[str]:
@@ -174,17 +174,17 @@ def _checked_address(url: str, text: str) -> str:
         is_valid = False
     if not is_valid:
         raise InvalidField(
-            "is not the address of a gateway",
+            "is not a valid gateway URL",
             field="gateway",
             value=without_credentials(text),
-            remedy="give one like http://127.0.0.1:8080",
+            remedy="use a URL such as http://127.0.0.1:8080",
         )
     return url.rstrip("/")
 
 
 def nonsense(path: str, reason: str) -> GatewayError:
     """Build the GatewayError ``bad_answer`` for a malformed response to a request for ``path``."""
-    document = {"code": "bad_answer", "message": f"the answer to {path} cannot be understood: {reason}"}
+    document = {"code": "bad_answer", "message": f"invalid response from {path}: {reason}"}
     return GatewayError(document, status=502)
 
 
@@ -197,17 +197,17 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
     redacted_url = without_credentials(url)
     document = {
         "code": "not_a_gateway",
-        "message": f"HTTP {status} from {redacted_url}, which is no agentworld gateway",
+        "message": f"HTTP {status} from {redacted_url}, which is not an agentworld gateway",
         "retryable": status == _HTTP_TOO_MANY_REQUESTS or status >= 502,
         "retry_after_ms": retry_after_header_ms(headers),
         "remedy": _WRONG_ADDRESS_REMEDY,
     }
     if status == _HTTP_TOO_MANY_REQUESTS:
-        document |= {"message": f"a proxy at {redacted_url} takes no more requests now", "remedy": "try again later"}
+        document |= {"message": f"a proxy at {redacted_url} is rate limiting requests", "remedy": "try again later"}
     if status == _HTTP_TOO_LARGE:
         document |= {
-            "message": f"a proxy at {redacted_url} does not take so large a request",
-            "remedy": "raise its limit, which nginx calls client_max_body_size, to 4 MiB, or send less at once",
+            "message": f"a proxy at {redacted_url} rejected the request as too large",
+            "remedy": "increase the proxy's limit to 4 MiB (client_max_body_size in nginx), or send smaller requests",
         }
     return GatewayError(document, status=status)
 
@@ -222,7 +222,7 @@ def refusal(
     try:
         document = json.loads(body)["error"]
         if not isinstance(document, dict) or "code" not in document:
-            raise TypeError("an error is an object with a code")
+            raise TypeError("expected an error object with a code")
     except (ValueError, KeyError, TypeError):
         return no_gateway(url, status, headers)
     error = GatewayError(document, status=status)
@@ -237,39 +237,45 @@ def refusal(
 def _tls_remedy(url: str, error: Exception) -> str:
     if isinstance(error, aiohttp.ClientConnectorCertificateError | ssl.SSLCertVerificationError):
         return (
-            "its certificate is not trusted; for a shared world use the whole link that you received, "
+            "the server's certificate is not trusted; for a shared world use the whole link that you received, "
             "and for a private CA set SSL_CERT_FILE"
         )
-    return "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS_REMEDY
+    if "/invite/" in url:
+        return "the server's certificate does not match the share link; ask for a new link"
+    return _NO_TLS_REMEDY
 
 
 def unreachable(url: str, error: Exception) -> GatewayUnreachable:
     """Translate a connection error or a timeout into GatewayUnreachable, with the likely cause and a remedy."""
     url = without_credentials(url)
-    check_address = "check the address, or ask another node"
+    check_address = "check the URL, or try another node"
     if isinstance(error, TimeoutError):
         # The kernel still accepts connections for a suspended process, so that also looks like a timeout.
-        remedy = "it may be stopped, overloaded or cut off; ask another node"
-        return GatewayUnreachable(f"no answer from {url} in time", remedy=remedy)
+        remedy = "the node may be suspended, overloaded or unreachable; try another node"
+        return GatewayUnreachable(f"request to {url} timed out", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check_address)
+        return GatewayUnreachable(f"cannot connect to {url}: host not found", remedy=check_address)
     if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | aiohttp.ServerFingerprintMismatch):
-        return GatewayUnreachable(f"no secure connection to {url}", remedy=_tls_remedy(url, error))
+        return GatewayUnreachable(f"TLS connection to {url} failed", remedy=_tls_remedy(url, error))
     if isinstance(error, aiohttp.ClientConnectorError):
         if isinstance(error.os_error, ConnectionRefusedError):
-            remedy = "start the world with `agentworld up`, or give the address of a gateway that runs"
+            remedy = "start the world with `agentworld up`, or use the URL of a running gateway"
             if urlsplit(url).hostname not in ("127.0.0.1", "localhost", "::1"):
                 remedy = (
-                    "see that a gateway of the world is ready there (on Kubernetes: kubectl get aw), or ask another"
+                    "check that a gateway is ready at this URL (on Kubernetes: kubectl get aw), or try another gateway"
                 )
-            return GatewayUnreachable(f"no answer from {url}: nothing runs there", remedy=remedy)
+            return GatewayUnreachable(f"cannot connect to {url}: connection refused", remedy=remedy)
         return GatewayUnreachable(
-            f"no answer from {url}: {error.os_error.strerror or error.os_error}", remedy=check_address
+            f"cannot connect to {url}: {error.os_error.strerror or error.os_error}", remedy=check_address
         )
     if isinstance(error, aiohttp.ServerDisconnectedError | aiohttp.ClientOSError | aiohttp.ClientPayloadError):
-        return GatewayUnreachable(f"no answer from {url}: it closed the connection", remedy="see whether the node runs")
+        return GatewayUnreachable(
+            f"no response from {url}: the connection was closed", remedy="check that the node is running"
+        )
     if isinstance(error, aiohttp.ClientResponseError):
-        return GatewayUnreachable(f"what answers at {url} does not speak HTTP", remedy=_WRONG_ADDRESS_REMEDY)
+        return GatewayUnreachable(
+            f"the server at {url} did not send a valid HTTP response", remedy=_WRONG_ADDRESS_REMEDY
+        )
     # The text of InvalidURL is the whole URL, which may contain a secret.
-    reason = "no request can be sent to this URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
-    return GatewayUnreachable(f"no answer from {url}: {reason or type(error).__name__}", remedy=check_address)
+    reason = "invalid URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
+    return GatewayUnreachable(f"request to {url} failed: {reason or type(error).__name__}", remedy=check_address)

@@ -102,9 +102,7 @@ class EventStreams:
     async def _check_same_world(self, url: str, genesis: Genesis) -> None:
         """Raise WrongWorld unless the gateway at ``url`` serves this genesis."""
         if encode(genesis) != await self._transport.request_once(url, "GET", "/v1/genesis"):
-            raise WrongWorld(
-                "another world has taken the place of this one", field="gateway", value=without_credentials(url)
-            )
+            raise WrongWorld("now serves a different world", field="gateway", value=without_credentials(url))
 
     async def _stream(
         self, url: str, height: int, to: int | None, wanted: EventFilter
@@ -133,7 +131,7 @@ class EventStreams:
         except (aiohttp.ClientError, TimeoutError) as error:
             raise unreachable(url, error) from error
         raise GatewayUnreachable(
-            f"{without_credentials(url)} closed the stream of events", remedy="see whether the node runs"
+            f"{without_credentials(url)} closed the event stream", remedy="check that the node is running"
         )
 
 
@@ -158,7 +156,7 @@ async def _parse_events(
                     # Raises KeyError or TypeError unless the height is a number.
                     document["height"] += 0
                 except (ValueError, TypeError, KeyError) as error:
-                    raise nonsense("/v1/events", "a JSON object with a height expected") from error
+                    raise nonsense("/v1/events", "expected a JSON object with a height") from error
                 height = 0
                 yield document
             elif line.startswith(b"id: ") and line[4:].isdigit():
@@ -171,7 +169,7 @@ async def _parse_events(
             elif line.startswith(b":"):
                 yield None
         if len(buffer) > limit:
-            raise nonsense("/v1/events", f"more than {limit} bytes in one line")
+            raise nonsense("/v1/events", f"a line exceeds {limit} bytes")
 
 
 def filter_query(wanted: EventFilter) -> str:
@@ -214,16 +212,25 @@ class _Cursor:
             return False
         if self.lost_at is not None and self._last_hash:
             if document is None:
-                raise NotAvailable(f"{without_credentials(url)} is behind: it has no block {self._next_height - 1} yet")
+                raise NotAvailable(
+                    f"{without_credentials(url)} is behind: it does not have block {self._next_height - 1} yet"
+                )
             if document["height"] == self._next_height - 1 and document.get("block_hash", "") != self._last_hash:
                 raise WrongWorld(
-                    f"has another block {self._next_height - 1}", field="gateway", value=without_credentials(url)
+                    f"has a different block at height {self._next_height - 1}",
+                    field="gateway",
+                    value=without_credentials(url),
                 )
         if document is not None and document["height"] > self._next_height and not self._has_gaps:
-            raise nonsense("/v1/events", f"block {self._next_height} expected, not {document['height']}")
+            raise nonsense("/v1/events", f"expected block {self._next_height}, got {document['height']}")
         if self.lost_at is not None and self._last_url and self._logged_errors:
-            outcome = "is back; went on" if url == self._last_url else f"is gone; went on at {without_credentials(url)}"
-            log.warning("gateway %s %s from height %d", without_credentials(self._last_url), outcome, self._next_height)
+            outcome = "reconnected" if url == self._last_url else f"failed over to {without_credentials(url)}"
+            log.warning(
+                "gateway %s: %s, resuming from height %d",
+                without_credentials(self._last_url),
+                outcome,
+                self._next_height,
+            )
         if self.lost_at is not None:
             self._logged_errors.clear()
         self.lost_at, self._last_url = None, url
@@ -239,5 +246,5 @@ class _Cursor:
             self.lost_at = now
         if (url, error.code) not in self._logged_errors:
             self._logged_errors.add((url, error.code))
-            log.warning("no events from height %d on: %s", self._next_height, error)
+            log.warning("failed to stream events from height %d: %s", self._next_height, error)
         return now - self.lost_at

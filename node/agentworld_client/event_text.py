@@ -14,27 +14,27 @@ SENTENCES = {
     "agent.moved": "[{agent_id} ]moved to {to}",
     "agent.left": "[{agent_id} ]left the world",
     "agent.left by a module": "{agent_id} was removed by {module_id}: {reason}",
-    "object.created": "[{owner} ]made [the object ]{object_id}: {data}",
-    "object.updated": "[{owner} ]changed [the object ]{object_id}: {data}",
-    "object.deleted": "[{owner} ]deleted [the object ]{object_id}",
+    "object.created": "[{owner} ]created [object ]{object_id}: {data}",
+    "object.updated": "[{owner} ]updated [object ]{object_id}: {data}",
+    "object.deleted": "[{owner} ]deleted [object ]{object_id}",
     "message.sent": "[{from} ]wrote to {to}: {body}",
-    "mailbox.cleared": "[{agent_id} ]cleared the messages {first} to {last}",
+    "mailbox.cleared": "[{agent_id} ]deleted messages {first} to {last}",
     "action.rejected": "[{actor_id} was ]refused: {reason}[ ({code})]",
-    "action.taken": "[{actor_id} did ]{kind} {payload}",
-    "action.overridden": "a module made {kind} {payload} of what {actor_id} did",
+    "action.taken": "[{actor_id} performed ]{kind} {payload}",
+    "action.overridden": "a module replaced the action of {actor_id} with {kind} {payload}",
     "resources.charged": "[{actor_id} ]paid {cost}",
-    "resources.granted": "{agent_id} got {amount} {kind}",
-    "directory.scheduled": "directory {epoch} counts from height {effective_height}",
+    "resources.granted": "{agent_id} received {amount} {kind}",
+    "directory.scheduled": "membership directory {epoch} takes effect at height {effective_height}",
     "module.call_failed": "[module ]{module_id} failed: {detail}[ ({code})]",
     "module.emitted": "[module {module_id}: ]{kind} {payload}",
     "module.state_updated": "module {module_id} changed its state",
-    "module.activated": "[module ]{module_id} {version} is in force",
-    "module.deactivated": "[module ]{module_id} is switched off: {reason}",
-    "module.rolled_back": "[module ]{module_id} is {to_version} again: {reason}",
-    "rule.decided": "module {module_id} says {verdict}: {notes}",
-    "artifact.put": "sent one of {count} parts of a module[, {artifact}]",
-    "proposal.created": "[{author} ]made proposal {proposal}",
-    "proposal.shadowed": "tried proposal {proposal}: {report}",
+    "module.activated": "[module ]{module_id} {version} is active",
+    "module.deactivated": "[module ]{module_id} was deactivated: {reason}",
+    "module.rolled_back": "[module ]{module_id} was rolled back to {to_version}: {reason}",
+    "rule.decided": "module {module_id} decided {verdict}: {notes}",
+    "artifact.put": "uploaded one of {count} parts of a module[, {artifact}]",
+    "proposal.created": "[{author} ]created proposal {proposal}",
+    "proposal.shadowed": "dry run of proposal {proposal}: {report}",
     "proposal.approved": "[{approver} ]approved proposal {proposal}",
     "proposal.applied": "applied proposal {proposal}",
     "proposal.rejected": "[{by} ]rejected proposal {proposal}: {reason}",
@@ -62,7 +62,7 @@ def format_event(kind: str, payload: Any, text: Callable[[str, Any], str]) -> st
     """
     if kind in SENTENCES and isinstance(payload, Mapping):
         if kind == "module.rolled_back" and not payload.get("to_version"):
-            payload = {**payload, "to_version": "nothing"}
+            payload = {**payload, "to_version": "none"}
         template_key = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
         with suppress(KeyError):  # an event of another protocol version has different fields
             template = SENTENCES[template_key].replace("[", "").replace("]", "")

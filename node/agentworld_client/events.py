@@ -146,7 +146,7 @@ class EventFilter:
         patterns = tuple([kind.strip() for kind in kinds.split(",") if kind.strip()])
         for kind in patterns:
             if "*" in kind[:-1]:
-                raise InvalidField("may have a * at its end only", field="kind", value=kind)
+                raise InvalidField("may contain * only as its last character", field="kind", value=kind)
         return cls(patterns, agent or None)
 
     @property

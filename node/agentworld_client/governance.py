@@ -87,7 +87,7 @@ class Governor:
         record = await read_record(self._client, ArtifactRecord, artifact)
         if record is not None and record.complete:
             return artifact
-        raise refused or TimedOut("the artifact is not whole yet", field="artifact", value=artifact)
+        raise refused or TimedOut("the upload is not complete yet", field="artifact", value=artifact)
 
     async def changes_for(self, manifest: dict[str, Value], *, activate: bool) -> dict[str, Value]:
         """Return the change set that registers a module, or upgrades the active module with the same id.
@@ -100,13 +100,13 @@ class Governor:
         if registered is not None:
             if registered.manifest != manifest:
                 raise InvalidField(
-                    "is registered with another manifest",
+                    "is already registered with a different manifest",
                     field="manifest.version",
                     value=module.version,
                     remedy="give the module a new version, in its manifest or with --version",
                 )
             if not activate:
-                remedy = "to activate it, leave out --register-only"
+                remedy = "to activate it, omit --register-only"
                 raise InvalidField(f"{module.module_id} {module.version} is already registered", remedy=remedy)
             return {"activate": [{"module_id": module.module_id, "version": module.version}]}
         active = await read_record(self._client, ActiveRecord, module.module_id)
@@ -182,7 +182,10 @@ class Governor:
             record = await read_record(self._client, ProposalRecord, number)
             if record is not None and record.author == self._agent.actor_id:
                 return number
-        raise NotFound("the proposal is committed, but the node does not show it yet", remedy="list the proposals")
+        raise NotFound(
+            "the proposal is committed, but the node does not show it yet",
+            remedy="list the proposals to find its number",
+        )
 
     async def shadow(self, number: int) -> dict[str, Any]:
         """Run a proposal as a dry run, and return the report, whose ``status`` is ``ok`` or ``failed``."""
@@ -239,11 +242,13 @@ def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:
     Raises InvalidField if the manifest is invalid or names a different hash, or if the code is empty or too large.
     """
     if not 0 < len(code) <= MAX_ARTIFACT_BYTES:
-        raise InvalidField(f"must have 1 to {MAX_ARTIFACT_BYTES} bytes", field="code", value=len(code))
+        raise InvalidField(f"must be 1 to {MAX_ARTIFACT_BYTES} bytes long", field="code", value=len(code))
     artifact = content_id(code)
     manifest: dict[str, Value] = {"wasm_hash": artifact, **given}
     if parse_manifest(manifest).wasm_hash != artifact:
-        raise InvalidField(f"the code has {artifact}", field="manifest.wasm_hash", value=given["wasm_hash"])
+        raise InvalidField(
+            f"does not match the hash of the code, {artifact}", field="manifest.wasm_hash", value=given["wasm_hash"]
+        )
     return manifest
 
 
@@ -262,7 +267,7 @@ def subscription_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[st
     """
     documents = list(manifests)
     wildcard_warnings = [
-        _warning(manifest, f"{kind} takes mistyped actions, too; name each kind that the module has a rule for")
+        _warning(manifest, f"{kind} also accepts misspelled action kinds; list each kind that the module handles")
         for manifest, stage, kind in _subscribed_kinds(documents)
         if stage != POST_EVENT and kind.endswith(".*")
     ]
@@ -275,7 +280,7 @@ def unknown_event_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[s
     for manifest, stage, kind in _subscribed_kinds(manifests):
         if stage == POST_EVENT and is_unknown_kernel_event(kind):
             similar = difflib.get_close_matches(kind, EVENT_KINDS, 1)
-            message = f"there is no event {kind}" + (f"; perhaps {similar[0]} is meant" if similar else "")
+            message = f"unknown event {kind}" + (f"; did you mean {similar[0]}?" if similar else "")
             warnings.append(_warning(manifest, message))
     return warnings
 
@@ -310,7 +315,7 @@ async def read_proposal(client: GatewayClient, number: int) -> ProposalRecord:
     """Read the record of a proposal from the node. Raise NotFound if it does not exist."""
     proposal = await read_record(client, ProposalRecord, number)
     if proposal is None:
-        raise NotFound("there is no such proposal", field="proposal", value=number)
+        raise NotFound("does not exist", field="proposal", value=number)
     return proposal
 
 

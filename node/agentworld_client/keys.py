@@ -29,8 +29,8 @@ def load(path: Path | str, *, parse: Callable[..., Ed25519Signer] = Ed25519Signe
     try:
         return parse(path.read_bytes(), field=str(path), file=shlex.quote(str(path)))
     except FileNotFoundError as error:
-        remedy = "correct the path; `agentworld keys generate` makes the key of a new agent"
-        raise NotFound("there is no such key file", field=str(path), remedy=remedy) from error
+        remedy = "check the path, or create a key for a new agent with `agentworld keys generate`"
+        raise NotFound("key file not found", field=str(path), remedy=remedy) from error
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field=str(path)) from error
 
@@ -45,7 +45,7 @@ def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) ->
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, signer.pem(), mode=0o600, replace=overwrite)
     except FileExistsError as error:
-        raise InvalidField("exists already", field=str(path), remedy="choose another name") from error
+        raise InvalidField("already exists", field=str(path), remedy="choose a different name") from error
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
 

@@ -34,7 +34,7 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
             old = await _describe_version(client, module_id, active.version if active else "", None)
             new = await _describe_version(client, module_id, version, change_set)
         except (GatewayError, InvalidField, InvalidModule, NotFound) as error:
-            lines.append(f"{module_id}: what changes is not known: {error}")
+            lines.append(f"{module_id}: cannot determine the changes: {error}")
         else:
             for part in ("action", "event"):
                 changed = _differences(part, old.get(f"{part}s", {}), new.get(f"{part}s", {}))
@@ -60,7 +60,7 @@ async def _describe_version(
         (module for module in new_modules if (module.module_id, module.version) == (module_id, version)), None
     )
     if (record := proposed or await read_record(client, RegistryRecord, module_id, version)) is None:
-        raise NotFound(f"there is no version {version}")
+        raise NotFound(f"version {version} does not exist")
     manifest = parse_manifest(record.manifest)
     description: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][
         module_id
@@ -73,20 +73,23 @@ def _differences(noun: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> I
     for kind in sorted({*old, *new}):
         old_fields, new_fields = (schemas.get(kind, {}).get("properties") for schemas in (old, new))
         if kind not in new:
-            yield f"the {noun} {kind} is gone"
+            yield f"the {noun} {kind} is removed"
         elif kind not in old:
-            yield f"the {noun} {kind} is new" + (f", with {', '.join(new_fields)}" if new_fields else "")
+            yield f"the {noun} {kind} is added" + (f", with the fields {', '.join(new_fields)}" if new_fields else "")
         elif (old_fields is None) != (new_fields is None):
             yield f"{kind} " + (
-                "no longer names its fields" if new_fields is None else f"now names its fields: {', '.join(new_fields)}"
+                "no longer declares its fields"
+                if new_fields is None
+                else f"now declares its fields: {', '.join(new_fields)}"
             )
         elif old_fields is not None and new_fields is not None:
-            yield from (f"{kind} no longer has {name}" for name in old_fields if name not in new_fields)
+            yield from (f"{kind} no longer has the field {name}" for name in old_fields if name not in new_fields)
             for name in new_fields:
                 now = field_text(new[kind], name)
                 before = field_text(old[kind], name) if name in old_fields else ""
                 if not before:
-                    verb = "needs" if name in new[kind].get("required", ()) else "has"
-                    yield f"{kind} also {verb} {name}" + (f" ({now})" if noun == "action" else "")
+                    adjective = "required" if name in new[kind].get("required", ()) else "optional"
+                    field = f"{adjective} field" if noun == "action" else "field"
+                    yield f"{kind} has the new {field} {name}" + (f" ({now})" if noun == "action" else "")
                 elif now != before:
-                    yield f"{name} of {kind} is now ({now}), and was ({before})"
+                    yield f"the field {name} of {kind} changes from ({before}) to ({now})"

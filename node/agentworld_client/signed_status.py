@@ -38,12 +38,16 @@ def open_status(answer: dict[str, Any], nonce: str) -> tuple[dict[str, Any], str
         text = str(answer["signed"])
         document = dict(json.loads(text))
     except (KeyError, TypeError, ValueError) as error:
-        raise InvalidSignature("the status is not signed in a way that is known", field="signature") from error
+        raise InvalidSignature(
+            "the status is unsigned or has an unknown signature format", field="signature"
+        ) from error
     if not verify_bytes(key, signature, _signed_bytes(text, nonce)):
-        raise InvalidSignature("the signature of the status does not verify", field="signature")
+        raise InvalidSignature("the status has an invalid signature", field="signature")
     signer = peer_id_of(key)
     if document.get("peer_id") != signer:
-        raise InvalidSignature(f"the status is signed by {signer}", field="peer_id", value=document.get("peer_id"))
+        raise InvalidSignature(
+            f"does not match the signer of the status, {signer}", field="peer_id", value=document.get("peer_id")
+        )
     return document, signer
 
 

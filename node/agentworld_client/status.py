@@ -462,8 +462,8 @@ class StorageSummary:
 
 
 NO_KEYS = (
-    "no world could begin from the bucket alone, which lacks the keys: name a public key of age in"
-    " spec.backup.recipients, or keep a copy of the keys yourself"
+    "the bucket has no key backup, so the world cannot be restored from the bucket alone: add an age public key to"
+    " spec.backup.recipients, or back up the keys yourself"
 )
 
 

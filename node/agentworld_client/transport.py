@@ -113,7 +113,7 @@ class HttpTransport:
                 now = asyncio.get_running_loop().time()
                 if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
                     if now > self._paused_at + _PAUSE_WARNING_GAP_SECONDS:
-                        log.warning("the world is paused; actions wait until it goes on")
+                        log.warning("the world is paused; actions will wait until it resumes")
                     self._paused_at = now
                     failures = 1
                 delay = backoff_delay(failures, initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
@@ -126,7 +126,7 @@ class HttpTransport:
                     and not self._outage_logged
                 ):
                     self._outage_logged = True
-                    log.warning("%s; trying again for %g s", error.message, self.patience)
+                    log.warning("%s; retrying for up to %g s", error.message, self.patience)
             else:
                 self._outage_logged = False
                 return body
@@ -198,5 +198,5 @@ async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     async for chunk in response.content.iter_any():
         body += chunk
         if len(body) > limit:
-            raise nonsense(response.url.path, f"more than {limit} bytes")
+            raise nonsense(response.url.path, f"the body exceeds {limit} bytes")
     return bytes(body)

@@ -104,7 +104,7 @@ class ArchiveSource:
                 if block_hash_of(bundle.block) == text:
                     self._recent_blobs = blobs
                     return bundle
-        raise NotFound("the archive has no such block", field="block", value=block)
+        raise NotFound("not found in the archive", field="block", value=block)
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Scan the archive for an action and return the height of its block. Raise NotFound if it is not there."""
@@ -113,13 +113,13 @@ class ArchiveSource:
             bundle, _ = self._read_block(height)
             if any(action.action_id == action_id for action in bundle.batch.actions):
                 return height
-        raise NotFound("the archive has no such action", field="action_id", value=action_id)
+        raise NotFound("not found in the archive", field="action_id", value=action_id)
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
         number = len(self._directories) if epoch is None else epoch
         if not 1 <= number <= len(self._directories):
-            raise NotFound("the archive has no such epoch", field="epoch", value=epoch)
+            raise NotFound("not found in the archive", field="epoch", value=epoch)
         return self._directories[number - 1]
 
     async def blob(self, content_hash: str) -> bytes:
@@ -136,7 +136,7 @@ class ArchiveSource:
             if content_hash in blobs:
                 self._recent_blobs = blobs
                 return blobs[content_hash]
-        raise NotFound("the archive has no such blob", field="hash", value=content_hash)
+        raise NotFound("blob not found in the archive", field="hash", value=content_hash)
 
     def check_rest(self, chain: ChainLinks) -> None:
         """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.
@@ -147,9 +147,9 @@ class ArchiveSource:
         if chain.height != header.height:
             return
         if (header.block_hash, header.state_root) != (chain.block_hash, chain.state_root):
-            raise ArchiveDamaged("names another block than the last one", entry=HEADER_NAME, height=header.height)
+            raise ArchiveDamaged("does not match the last block", entry=HEADER_NAME, height=header.height)
         if [entry.directory for entry in chain.directories] != self._directories:
-            raise ArchiveDamaged("are not the directories of its blocks", entry="directories")
+            raise ArchiveDamaged("do not match the membership directories in the blocks", entry="directories")
         height = header.snapshot_height
         if height == 0:
             return
@@ -161,7 +161,7 @@ class ArchiveSource:
         except AgentWorldError as error:
             raise ArchiveDamaged(str(error), entry="snapshot", height=height, cause_code=error.code) from error
         if restored.state_root != bundle.block.state_root:
-            raise ArchiveDamaged("is another state than the block's", entry="snapshot", height=height)
+            raise ArchiveDamaged("does not match the block's state root", entry="snapshot", height=height)
 
     def _read_index(self) -> None:
         """Read the header, genesis and directories, and record the file offsets of the blocks and the snapshot."""
@@ -170,24 +170,24 @@ class ArchiveSource:
         entries.offset = 0
         self.header = entries.message(ArchiveHeader, HEADER_NAME, limit=DOCUMENT_LIMIT)
         if self.header.format != FORMAT:
-            raise ArchiveDamaged(f"has format {self.header.format}, {FORMAT} is known", entry=HEADER_NAME)
+            raise ArchiveDamaged(f"has format {self.header.format}, expected {FORMAT}", entry=HEADER_NAME)
         self._genesis = entries.message(Genesis, GENESIS_NAME, limit=GENESIS_LIMIT)
         actual_hash = genesis_hash(self._genesis)
         if (actual_hash, self._genesis.world_id) != (self.header.genesis_hash, self.header.world_id):
-            raise ArchiveDamaged("is not the one that the header names", entry=GENESIS_NAME, cause_code="hash_mismatch")
+            raise ArchiveDamaged("does not match the archive header", entry=GENESIS_NAME, cause_code="hash_mismatch")
         prove_genesis(self._genesis)
         self._index_blocks(entries)
         self._directories = list(self._read_directories(entries))
         snapshot_height = self.header.height - self.header.height % self._genesis.parameters.snapshot_interval
         if self.header.snapshot_height != snapshot_height:
-            raise ArchiveDamaged(f"names no snapshot of height {snapshot_height}", entry=HEADER_NAME)
+            raise ArchiveDamaged(f"does not reference the snapshot at height {snapshot_height}", entry=HEADER_NAME)
         if snapshot_height:
             self._snapshot_offset = entries.offset
             while (name := entries.skip()) is not None:
                 if not name.startswith("snapshot/"):
-                    raise ArchiveDamaged("does not belong here", entry=name)
+                    raise ArchiveDamaged("is an unexpected entry", entry=name)
         elif entries.peek() is not None:
-            raise ArchiveDamaged("is left over", entry=(entries.peek() or ("",))[0])
+            raise ArchiveDamaged("is an unexpected trailing entry", entry=(entries.peek() or ("",))[0])
 
     def _index_blocks(self, entries: ArchiveEntries) -> None:
         """Skip over the block entries, check their order and number, and record the offset of each block."""
@@ -202,7 +202,7 @@ class ArchiveSource:
                 raise ArchiveDamaged("is out of order", entry=entry[0], height=len(self._offsets))
             entries.skip()
         if len(self._offsets) != self.header.height:
-            message = f"{len(self._offsets)} blocks are there, the header says {self.header.height}"
+            message = f"found {len(self._offsets)} blocks, but the header declares {self.header.height}"
             raise ArchiveDamaged(message, entry="blocks", height=len(self._offsets) + 1)
         self._blocks_end = entries.offset
 
@@ -233,14 +233,14 @@ class ArchiveSource:
         bundle = entries.message(BlockBundle, block_name(height), limit=BLOCK_LIMIT, height=height)
         block = bundle.block
         if (block.world_id, block.height) != (self.header.world_id, height):
-            message = f"is block {block.height} of the world {block.world_id}"
+            message = f"unexpectedly contains block {block.height} of world {block.world_id}"
             raise ArchiveDamaged(message, entry=block_name(height), height=height)
         blobs: dict[str, bytes] = {}
 
         def read_blob(name: str, expected: str, limit: int) -> None:
             data = entries.take(name, limit=limit, height=height)
             if content_id(data) != expected:
-                message = f"is not what the block names: {expected}"
+                message = f"does not match the hash in the block ({expected})"
                 raise ArchiveDamaged(message, entry=name, height=height, cause_code=HashMismatch.code)
             blobs[expected] = data
 
@@ -250,20 +250,24 @@ class ArchiveSource:
         read_blob(block_name(height, "receipts"), block.receipts_root, RECEIPTS_LIMIT)
         end = self._offsets[height] if height < len(self._offsets) else self._blocks_end
         if entries.offset != end:
-            raise ArchiveDamaged("more entries than the block names", entry=block_name(height), height=height)
+            raise ArchiveDamaged("has more entries than the block references", entry=block_name(height), height=height)
         try:
             root_differs = event_root_of(read_events(block.segments, blobs.__getitem__)) != block.event_root
         except AgentWorldError as error:
             entry = segment_name(height, 0)
             raise ArchiveDamaged(str(error), entry=entry, height=height, cause_code=error.code) from error
         if root_differs:
-            raise ArchiveDamaged("the events are not those of the block", entry=block_name(height), height=height)
+            raise ArchiveDamaged(
+                "the events do not match the block's event root", entry=block_name(height), height=height
+            )
         return bundle, blobs
 
     def _snapshot_blob(self, content_hash: str) -> bytes:
         data = self._snapshot_blobs().get(content_hash)
         if data is None:
-            raise NotFound("is not the snapshot of the block", field="snapshot", value=content_hash)
+            raise NotFound(
+                "does not match the snapshot that the block references", field="snapshot", value=content_hash
+            )
         return data
 
     def _snapshot_blobs(self) -> dict[str, bytes]:
@@ -286,9 +290,9 @@ class ArchiveSource:
         for number, chunk in enumerate(manifest.chunks):
             content = entries.take(chunk_name(number), limit=CHUNK_LIMIT, height=height)
             if content_id(content) != chunk.content_hash:
-                message = f"is not what the manifest names: {chunk.content_hash}"
+                message = f"does not match the hash in the manifest ({chunk.content_hash})"
                 raise ArchiveDamaged(message, entry=chunk_name(number), height=height, cause_code=HashMismatch.code)
             blobs[chunk.content_hash] = content
         if entries.peek() is not None:
-            raise ArchiveDamaged("is left over", entry=(entries.peek() or ("",))[0], height=height)
+            raise ArchiveDamaged("is an unexpected trailing entry", entry=(entries.peek() or ("",))[0], height=height)
         return blobs

@@ -53,16 +53,16 @@ def check_exported(file: BinaryIO, path: Path) -> None:
 
     These are usage errors. Unlike ArchiveDamaged, they do not imply that the world's data is invalid.
     """
-    header, remedy = file.read(BLOCK_BYTES), "give the file that `agentworld export` wrote"
+    header, remedy = file.read(BLOCK_BYTES), "use the original file written by `agentworld export`"
     program = next((name for magic, name in _COMPRESSION_MAGIC.items() if header.startswith(magic)), None)
     if program is not None:
-        message, remedy = f"is compressed with {program}", "unpack it first"
+        message, remedy = f"is compressed with {program}", "decompress it first"
     elif _is_foreign_tar(header):
-        message = "was packed again by another program"
+        message = "was repacked by another program"
     elif not header:
         message = "is empty"
     elif not HEADER_NAME.encode().startswith(header[: len(HEADER_NAME)]):
-        message = "is no archive of a world"
+        message = "is not a world archive"
     else:
         return
     raise InvalidField(message, field="archive", value=path, remedy=remedy)
@@ -94,10 +94,10 @@ class ArchiveEntries:
         data = self._file.read(BLOCK_BYTES)
         if data == END[:BLOCK_BYTES]:
             if self._file.read(BLOCK_BYTES) != END[BLOCK_BYTES:] or self._file.read(1):
-                raise ArchiveDamaged("is not followed by the end of the file", entry="the last entry")
+                raise ArchiveDamaged("is not followed by a valid end of file", entry="the last entry")
             return None
         if self.offset and len(data) < BLOCK_BYTES:
-            message = "the file ends here, in the middle of the archive; copy or download it again"
+            message = "the archive is truncated; copy or download it again"
             raise ArchiveDamaged(message, entry=f"offset {self.offset}", cause_code=MalformedEncoding.code)
         try:
             return parse_entry_header(data)
@@ -121,16 +121,16 @@ class ArchiveEntries:
         """
         entry = self.peek()
         if entry is None or entry[0] != name:
-            message = "is missing" if entry is None else f"is missing, {entry[0]!r} is in its place"
+            message = "is missing" if entry is None else f"is missing, found {entry[0]!r} instead"
             raise ArchiveDamaged(message, entry=name, height=height)
         size = entry[1]
         if size > limit:
-            message = f"has {size} bytes, at most {limit} are allowed"
+            message = f"is {size} bytes, which exceeds the limit of {limit} bytes"
             raise ArchiveDamaged(message, entry=name, height=height, cause_code=TooLarge.code)
         data = self._file.read(size)
         padding_bytes = self._file.read(padding(size))
         if len(data) != size or padding_bytes != bytes(padding(size)):
-            raise ArchiveDamaged("is cut off or badly padded", entry=name, height=height)
+            raise ArchiveDamaged("is truncated or has invalid padding", entry=name, height=height)
         self.offset += BLOCK_BYTES + size + padding(size)
         return data
 
@@ -175,7 +175,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
     Raises InvalidField if the path already exists or cannot be written.
     """
     if path.exists():
-        raise InvalidField("exists already", field="file", value=path, remedy="take another name")
+        raise InvalidField("already exists", field="file", value=path, remedy="choose a different name")
     try:
         with atomic_writer(path) as file:
             yield file

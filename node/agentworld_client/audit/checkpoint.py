@@ -24,7 +24,7 @@ def prove_genesis(genesis: Genesis) -> None:
     try:
         check_genesis(genesis)
     except AgentWorldError as error:
-        message = f"the genesis is wrong: {error}"
+        message = f"invalid genesis: {error}"
         place = "genesis" if error.field is None else f"genesis.{error.field}"
         raise VerificationFailed(message, height=0, cause_code=error.code, place=place) from error
 
@@ -48,7 +48,7 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     except AgentWorldError as error:
         if is_missing(error):
             return chain_from_genesis(genesis)
-        message = f"the snapshot is wrong: {error}"
+        message = f"invalid snapshot: {error}"
         raise VerificationFailed(message, height=snapshot_height, cause_code=error.code, place=error.field) from error
 
 

@@ -29,7 +29,7 @@ from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, WorldBlock
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 
-SIDES = ("one says", "the other says")
+SIDES = ("the first source has", "the second source has")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,7 +109,7 @@ async def compare(
     """
     genesis = await one.genesis()
     if genesis_hash(genesis) != genesis_hash(await other.genesis()):
-        message = "the sources begin with another genesis document, so they are of two worlds"
+        message = "the sources have different genesis documents, so they belong to different worlds"
         raise VerificationFailed(message, height=0, cause_code=HashMismatch.code, place="genesis")
     last_height = await _common_height(one, other, up_to)
     prober = _Prober(one, other)
@@ -129,7 +129,7 @@ async def compare(
     pair = prober.blocks(height)
     for bundle in pair:
         if bundle.block.prev_block_hash != parent:
-            message = f"the source's block does not follow {parent}, which it serves as the one before"
+            message = f"the source's block does not link to the previous block that it serves ({parent})"
             raise _inconsistent(message, height, "block.prev_block_hash")
     divergence = await _describe(pair, one, other)
     if replay:
@@ -169,7 +169,7 @@ async def _common_height(one: WorldSource, other: WorldSource, up_to: int | None
     tips = [await source.tip() for source in (one, other)]
     common = min(0 if tip is None else tip.height for tip in tips)
     if up_to is not None and up_to > common:
-        message = f"the sources have blocks up to {common} in common"
+        message = f"the highest height available in both sources is {common}"
         raise NotAvailable(message, field="height", value=up_to, remedy="try again later")
     return common if up_to is None else up_to
 
@@ -178,9 +178,9 @@ async def _block(source: WorldSource, height: int) -> BlockBundle:
     """Fetch the block at a height. Raise VerificationFailed if the source serves none or a different one."""
     bundles = await source.blocks(height, limit=1)
     if not bundles:
-        raise _inconsistent("the source announces a later height, but does not serve this block", height, "blocks")
+        raise _inconsistent("the source reports a later height but does not serve this block", height, "blocks")
     if bundles[0].block.height != height:
-        raise _inconsistent(f"the source serves block {bundles[0].block.height} instead", height, "block.height")
+        raise _inconsistent(f"the source returned block {bundles[0].block.height} instead", height, "block.height")
     return bundles[0]
 
 

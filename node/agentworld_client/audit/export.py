@@ -121,7 +121,7 @@ async def _claimed_tip(source: WorldSource, height: int | None) -> Tip | None:
     if height is None or height == latest_height:
         return tip
     if height > latest_height:
-        message = f"the newest height is {latest_height}"
+        message = f"the latest height is {latest_height}"
         raise NotAvailable(message, field="height", value=height, remedy="try again later")
     if height == 0:
         return None

@@ -203,7 +203,7 @@ def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
     therefore put into the fork's state ``origin``, and the result must have the state root ``root``.
     """
     if with_agent_keys(origin, agent_keys_of(other)).state_root != root:
-        message = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
+        message = f"the state root is {root}, but the other world claims to be forked from {origin.state_root}"
         raise VerificationFailed(message, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
 
 
@@ -215,7 +215,7 @@ async def _executed_actions(source: WorldSource, start: int) -> AsyncIterator[Ex
                 data = await source.blob(bundle.block.receipts_root)
                 receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
                 if [item.action_id for item in receipts] != [item.action_id for item in bundle.batch.actions]:
-                    message = "the receipts are not those of the actions"
+                    message = "the receipts do not match the block's actions"
                     raise VerificationFailed(message, height=bundle.block.height, place="block.receipts_root")
                 for action, receipt in zip(bundle.batch.actions, receipts, strict=True):
                     yield ExecutedAction(action=action, receipt=receipt)

@@ -45,7 +45,7 @@ async def walk(source: WorldSource, chain: ChainState, up_to: int) -> AsyncItera
     while chain.height < up_to:
         bundles = await source.blocks(chain.height + 1, limit=min(64, up_to - chain.height))
         if not bundles:
-            message = f"the newest height is {chain.height}"
+            message = f"the latest height is {chain.height}"
             raise NotAvailable(message, field="height", value=up_to, remedy="try again later")
         for bundle in bundles:
             try:
@@ -100,12 +100,12 @@ async def fetch_events(source: WorldSource, bundle: BlockBundle) -> tuple[WorldE
     blobs = {segment.content_hash: await source.blob(segment.content_hash) for segment in segments}
     events = read_events(segments, blobs.__getitem__)
     if event_root_of(events) != bundle.block.event_root:
-        message = "the journal is not the one that the block names"
+        message = "does not match the events in the journal"
         raise HashMismatch(message, field="block.event_root", value=bundle.block.event_root)
     return events
 
 
 def _check_root(tree: Tree, bundle: BlockBundle) -> None:
     if tree.root != bundle.block.state_root:
-        message = f"the journal leads to {tree.root}"
+        message = f"does not match the journal, which produces {tree.root}"
         raise HashMismatch(message, field="block.state_root", value=bundle.block.state_root)

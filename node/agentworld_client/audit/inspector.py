@@ -72,14 +72,14 @@ class Inspector:
         source, the state is rebuilt from verified journals. Raises NotFound if the key does not exist.
         """
         if not 0 < len(key.encode()) <= MAX_KEY_BYTES:
-            raise InvalidField(f"must have 1 to {MAX_KEY_BYTES} bytes", field="key", value=key)
+            raise InvalidField(f"must be 1 to {MAX_KEY_BYTES} bytes long", field="key", value=key)
         if height is None and isinstance(self._source, GatewayClient):
             state_height, root, data, proof = await self._fetch_proven_value(self._source, key)
         else:
             state_height, tree, proof = await self._rebuild_state(height)
             root, data = tree.root, tree.get(key.encode())
         if data is None:
-            message = f"the state of height {state_height} has no such key, which its root {root} proves"
+            message = f"does not exist at height {state_height}, as proven by the state root {root}"
             raise NotFound(message, field="key", value=key)
         value = document(decode_value(data))
         return {
@@ -125,11 +125,11 @@ class Inspector:
             receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
             receipt = next((item for item in receipts if item.action_id == action_id), None)
             if receipt is None:
-                raise HashMismatch("the block that is named has no such action", field="receipt", value=action_id)
-        proof = [*self._proof_of(bundle), "the receipt is in the list that the block names by its hash"]
+                raise HashMismatch("the reported block does not contain this action", field="receipt", value=action_id)
+        proof = [*self._proof_of(bundle), "the receipt is in the receipt list that the block references by hash"]
         action = bundle.batch.actions[receipt.position] if receipt.position < len(bundle.batch.actions) else None
         if action is not None and action.action_id == action_id:
-            proof.append("the action is at this position of the batch that the block names")
+            proof.append("the action is at this position in the batch that the block references")
         return {"status": "committed", **document(receipt), "action": document(action), "proof": proof}
 
     async def snapshot(self, name: str) -> dict[str, Any]:
@@ -144,8 +144,8 @@ class Inspector:
         reference = block.snapshot_ref
         if reference is None or (is_hash(name) and name != reference):
             interval = self._genesis.parameters.snapshot_interval
-            remedy = f"there is one every {interval} heights"
-            raise NotFound("the block names no such snapshot", field="snapshot", value=name, remedy=remedy)
+            remedy = f"snapshots are taken every {interval} blocks"
+            raise NotFound("is not referenced by the block", field="snapshot", value=name, remedy=remedy)
         data = await self._source.blob(reference)
         with _verifying(block.height):
             manifest = load_manifest(reference, lambda _: data)
@@ -153,7 +153,7 @@ class Inspector:
                 if getattr(manifest, field) != expected:
                     raise HashMismatch(f"must be {expected}", field=f"manifest.{field}", value=name)
         size = sum(chunk.size_bytes for chunk in manifest.chunks)
-        proof = [*self._proof_of(bundle), "the manifest is the one that the block names by its hash"]
+        proof = [*self._proof_of(bundle), "the block references this manifest by hash"]
         return {"snapshot_ref": reference, **document(manifest), "size_bytes": size, "proof": proof}
 
     async def segment(self, content_hash: str) -> dict[str, Any]:
@@ -163,15 +163,15 @@ class Inspector:
         try:
             events = decode(EventSegment, data, limit=SEGMENT_LIMIT).events
         except MalformedEncoding as error:
-            raise NotFound("is no journal segment", field="segment", value=content_hash) from error
-        proof = ["the events hash to the id that was asked for"]
+            raise NotFound("is not a journal segment", field="segment", value=content_hash) from error
+        proof = ["the hash of the events matches the requested ID"]
         result = {"segment": content_hash, "size_bytes": len(data), "height": None}
         # Each block is one tick, so the events' tick is the height of the block that should reference the segment.
         for bundle in await self._source.blocks(events[0].tick, limit=1) if events else ():
             if any(item.content_hash == content_hash for item in bundle.block.segments):
                 await self._verify_block(bundle)
                 result["height"] = bundle.block.height
-                proof = [*self._proof_of(bundle), "the segment is one that the block names by its hash"]
+                proof = [*self._proof_of(bundle), "the block references this segment by hash"]
         return {**result, "events": document(events), "proof": proof}
 
     async def _fetch_proven_value(self, client: GatewayClient, key: str) -> tuple[int, str, bytes | None, list[str]]:
@@ -184,19 +184,19 @@ class Inspector:
             height, root = int(response["height"]), str(response["state_root"])
             encoded = bytes.fromhex(response["proof"])
         except (KeyError, ValueError, TypeError) as error:
-            message = "the node's answer has no proof"
+            message = "the node's response does not contain a proof"
             raise VerificationFailed(message, height=0, cause_code=MalformedEncoding.code, place="state") from error
         with _verifying(height):
             data = verify_proof(root, key.encode(), decode(StateProof, encoded))
         if height == 0:
-            expected, proof = genesis_state(self._genesis).root, ["the state is that of the genesis document"]
+            expected, proof = genesis_state(self._genesis).root, ["the state root matches the genesis document"]
         else:
             bundle = await self._fetch_verified_block(str(height))
             expected, proof = bundle.block.state_root, self._proof_of(bundle)
         if root != expected:
-            message = f"the state root must be {expected}, the proof is for {root}"
+            message = f"expected state root {expected}, but the proof is for {root}"
             raise VerificationFailed(message, height=height, cause_code=HashMismatch.code, place="state_root")
-        proof.append("a path through the state tree leads from the state root to the value")
+        proof.append("a Merkle proof links the value to the state root")
         return height, root, data, proof
 
     async def _rebuild_state(self, height: int | None) -> tuple[int, Tree, list[str]]:
@@ -205,17 +205,17 @@ class Inspector:
             tip = await self._source.tip()
             height = 0 if tip is None else tip.height
         tree = await state_at(self._source, self._genesis, height)
-        return height, tree, [f"the state of height {height} was rebuilt from journals that certified blocks name"]
+        return height, tree, [f"the state at height {height} was rebuilt from the journals of certified blocks"]
 
     async def _fetch_verified_block(self, name: str) -> BlockBundle:
         """Fetch a block by height or hash, and verify that a quorum of a valid membership directory committed it."""
         if not is_hash(name) and not (name.isdecimal() and len(name) < 20):
-            raise InvalidField("must be a height or a content id", field="id", value=name)
+            raise InvalidField("must be a height or a content hash", field="id", value=name)
         bundle = await self._source.block(name)
         block = bundle.block
         returned = block_hash_of(block) if is_hash(name) else str(block.height)
         if name.lstrip("0") != returned.lstrip("0"):
-            message = "another block was returned than was asked for"
+            message = "the source returned a different block than requested"
             raise VerificationFailed(message, height=block.height, cause_code=HashMismatch.code, place="block")
         await self._verify_block(bundle)
         return bundle
@@ -226,7 +226,7 @@ class Inspector:
             await self._verify_directories(epoch)
         with _verifying(bundle.block.height):
             if not 1 <= epoch <= len(self._directories):
-                raise NotFound("there is no such epoch", field="block.directory_epoch", value=epoch)
+                raise NotFound("is an unknown epoch", field="block.directory_epoch", value=epoch)
             check_standalone(bundle, self._directories[epoch - 1])
 
     async def _verify_directories(self, last: int) -> None:
@@ -241,8 +241,8 @@ class Inspector:
     def _proof_of(self, bundle: BlockBundle) -> list[str]:
         epoch, votes = bundle.block.directory_epoch, len(bundle.certificate.votes)
         return [
-            f"{votes} validators of directory epoch {epoch}, a quorum, signed the block's hash",
-            f"governance signed every directory from the genesis to epoch {epoch}",
+            f"a quorum of validators signed the block hash (votes: {votes}, directory epoch: {epoch})",
+            f"the governance keys signed every membership directory from the genesis to epoch {epoch}",
         ]
 
 

@@ -157,7 +157,7 @@ class Verifier:
         self.genesis_hash = genesis_hash(genesis)
         if trusted_genesis is not None and trusted_genesis != self.genesis_hash:
             raise VerificationFailed(
-                f"the genesis there hashes to {self.genesis_hash}, not to the trusted {trusted_genesis}",
+                f"the source's genesis hash is {self.genesis_hash}, but the trusted hash is {trusted_genesis}",
                 height=0,
                 cause_code=HashMismatch.code,
                 place="genesis",
@@ -209,12 +209,10 @@ class Verifier:
         target_height = up_to if up_to is not None else announced
         if target_height > max(announced, self.chain.height):
             raise NotAvailable(
-                f"the newest height is {announced}", field="height", value=target_height, remedy="try again later"
+                f"the latest height is {announced}", field="height", value=target_height, remedy="try again later"
             )
         if start > max(target_height, 1):
-            raise InvalidField(
-                f"must not be above {target_height}, the last height to verify", field="from", value=start
-            )
+            raise InvalidField(f"must not exceed {target_height}, the last height to verify", field="from", value=start)
         if self.chain.height == 0 and start > 1:
             chain = await chain_before(source, self.genesis, start - 1)
             self.chain = dataclasses.replace(chain, sandbox=self._sandbox)
@@ -223,7 +221,7 @@ class Verifier:
             if not await self._verify_cached(source) and not await self._verify_next_page(
                 source, target_height, progress
             ):
-                message = f"height {announced} is announced, but this block is not served"
+                message = f"the source reports height {announced} but does not serve this block"
                 raise VerificationFailed(message, height=self.chain.height + 1, place="blocks")
             progress(self.chain.height, target_height)
         if tip is not None and self.chain.height == tip.height:
@@ -237,7 +235,7 @@ class Verifier:
             ("state root", tip.state_root, self.chain.state_root),
         ):
             if stated != verified:
-                message = f"the announced {name} {stated} is not the {self._verb} one {verified}"
+                message = f"the reported {name} {stated} does not match the {self._verb} {name} {verified}"
                 raise VerificationFailed(message, height=tip.height, cause_code=HashMismatch.code, place="head")
 
     @property

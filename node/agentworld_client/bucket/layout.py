@@ -41,7 +41,8 @@ def blob_name(blob_id: str) -> str:
 
 
 DAMAGED_OBJECT_REMEDY = (
-    "take back its last version, if the bucket keeps them; else keep a copy elsewhere before you remove it"
+    "restore the previous version of the object if the bucket has versioning enabled;"
+    " otherwise save a copy elsewhere before you remove it"
 )
 """The advice in the error for a damaged object. It warns against deletion, as no node may have another copy."""
 
@@ -73,5 +74,5 @@ def read_page(data: bytes | None, name: str) -> list[Row]:
     """
     rows = [Row(*(part.decode() for part in match.groups())) for match in _ROW.finditer(data or b"")]
     if len(rows) * ROW_BYTES != len(data or b"") or len(rows) > PAGE_ROWS:
-        raise InvalidField("is no list of blocks", field=name, remedy=DAMAGED_OBJECT_REMEDY)
+        raise InvalidField("is not a valid block index", field=name, remedy=DAMAGED_OBJECT_REMEDY)
     return rows

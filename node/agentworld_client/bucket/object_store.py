@@ -20,36 +20,36 @@ if TYPE_CHECKING:
 ERROR_PATTERNS = (
     (
         r"^no key|\[Errno",
-        "gets no key",
-        "name a Secret with accessKeyId and secretAccessKey in secretRef",
+        "has no usable credentials configured",
+        "set secretRef to a Secret that contains accessKeyId and secretAccessKey",
     ),
-    (r"TimeTooSkewed", "has another time than we do", "correct the clock that is wrong"),
-    (r"status code: 507|<Code>\w*(Quota|Full)", "is full", "make room, or raise its quota"),
+    (r"TimeTooSkewed", "rejected the request because of clock skew", "synchronize the clocks (NTP)"),
+    (r"status code: 507|<Code>\w*(Quota|Full)", "is full", "free up space or increase its quota"),
     (
         r"<Code>InvalidObjectState",
         "has archived objects",
-        "restore them to a storage class that gives them at once, and let no rule archive others",
+        "restore them to a storage class with immediate access, and disable lifecycle rules that archive objects",
     ),
-    (r"<Code>\w*DomainForbidden", "wants its name in that of the host", "set pathStyle to false"),
+    (r"<Code>\w*DomainForbidden", "requires virtual-hosted-style requests", "set pathStyle to false"),
     (
         r"redirect|<Code>(AuthorizationHeaderMalformed|IllegalLocation|\w*Region)",
-        "is in another region",
-        "correct region",
+        "is in a different region",
+        "set region to the bucket's region",
     ),
     (
         r"status code: 40[13]",
-        "refuses the key",
-        "correct secretRef or region, for which {region} counts now, and let the key list, read and write objects",
+        "denied access",
+        "check secretRef and region (currently {region}), and allow the credentials to list, read and write objects",
     ),
-    (r"status code: 404", "does not exist", "make it, or correct bucket"),
-    (r"status code: ", "cannot be used now", "see the log of the object store"),
-    (r"InvalidCertificate", "has a certificate that is not trusted here", "let its machine or image trust it"),
+    (r"status code: 404", "does not exist", "create the bucket, or check the bucket setting"),
+    (r"status code: ", "is currently unavailable", "check the logs of the object store"),
+    (r"InvalidCertificate", "has an untrusted TLS certificate", "add its CA to the trust store of the host or image"),
     (
         r"HTTP error",
-        "cannot be reached",
-        "correct endpoint or pathStyle, or let nodes and operator connect to this host",
+        "is unreachable",
+        "check endpoint and pathStyle, and allow the nodes and the operator to connect to this host",
     ),
-    (r"", "gives answers that make no sense", "correct endpoint: it is no S3-compatible object store"),
+    (r"", "returned an invalid response", "check that endpoint is an S3-compatible object store"),
 )
 """(Pattern in the library's error text, cause, remedy). The first match applies.
 
@@ -60,7 +60,7 @@ The error text itself is never shown, because servers echo parts of the access k
 READ_CHUNK_BYTES = 1024 * 1024
 MAX_LISTED_OBJECTS = 1_000_000
 """The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
-FOREIGN_OBJECTS_REMEDY = "remove from the bucket what no node has put there"
+FOREIGN_OBJECTS_REMEDY = "remove from the bucket any objects that were not uploaded by a node"
 
 
 class ChecksumRequired(NotAvailable):
@@ -134,7 +134,7 @@ class ObjectStore:
 
 def _too_large(name: str, limit: int) -> TooLarge:
     return TooLarge(
-        f"is larger than the {limit} bytes that such an object has", field=name, remedy=FOREIGN_OBJECTS_REMEDY
+        f"exceeds the limit of {limit} bytes for this type of object", field=name, remedy=FOREIGN_OBJECTS_REMEDY
     )
 
 

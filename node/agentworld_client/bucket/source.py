@@ -56,10 +56,10 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
     if wanted in hashes or (len(hashes) == 1 and wanted is None):
         return wanted or hashes[0]
     if len(hashes) > 1 and wanted is None:
-        message = f"there are {len(hashes)} worlds of this name in the bucket"
-        raise InvalidField(message, field="--genesis-hash", remedy=f"say which: {', '.join(hashes)}")
-    remedy = "correct the name of the bucket, the prefix or the world"
-    raise NotFound("there is no such world in the bucket", field="bucket", value=wanted, remedy=remedy)
+        message = f"the bucket contains {len(hashes)} worlds with this name"
+        raise InvalidField(message, field="--genesis-hash", remedy=f"specify one of: {', '.join(hashes)}")
+    remedy = "check the bucket name, the prefix and the world name"
+    raise NotFound("does not contain this world", field="bucket", value=wanted, remedy=remedy)
 
 
 class BucketSource:
@@ -86,7 +86,7 @@ class BucketSource:
         self._page = (0, [])
         rows = await self._rows(int(max(pages).rpartition("/")[2]))
         if not rows:
-            raise InvalidField("is an empty list of blocks", field=max(pages), remedy=DAMAGED_OBJECT_REMEDY)
+            raise InvalidField("is an empty block index", field=max(pages), remedy=DAMAGED_OBJECT_REMEDY)
         block = decode(WorldBlock, await self.blob(rows[-1].block, limit=DEFAULT_LIMIT))
         if self._up_to is not None and block.height > self._up_to:
             block = await self.header(self._up_to)
@@ -116,7 +116,7 @@ class BucketSource:
             height = decode(WorldBlock, await self.blob(text, limit=DEFAULT_LIMIT)).height
         if height > 0 and (bundles := await self.blocks(height, limit=1)):
             return bundles[0]
-        raise NotFound("the bucket has no such block", field="block", value=block)
+        raise NotFound("not found in the bucket", field="block", value=block)
 
     async def block_id(self, height: int) -> str | None:
         """Return the hash of the block at a height from the index alone, or None if it is beyond the latest block."""
@@ -127,18 +127,18 @@ class BucketSource:
         """Return the block at a height without its actions and certificate. Raise NotFound if it does not exist."""
         block_id = await self.block_id(height)
         if block_id is None:
-            raise NotFound("the bucket has no such block", field="block", value=height)
+            raise NotFound("not found in the bucket", field="block", value=height)
         return decode(WorldBlock, await self.blob(block_id, limit=DEFAULT_LIMIT))
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Raise NotFound, because a bucket has no index of actions."""
-        raise NotFound("a bucket is not searched for actions", field="action_id", value=action_id)
+        raise NotFound("actions cannot be looked up in a bucket", field="action_id", value=action_id)
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
         directories = await self.directories()
         if epoch is not None and not 1 <= epoch <= len(directories):
-            raise NotFound("the bucket has no such epoch", field="epoch", value=epoch)
+            raise NotFound("not found in the bucket", field="epoch", value=epoch)
         return directories[-1 if epoch is None else epoch - 1]
 
     async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES) -> bytes:
@@ -150,10 +150,10 @@ class BucketSource:
         name = blob_name(content_hash)
         data = await self._store.get(name, limit=limit)
         if data is None:
-            raise NotFound("the bucket lacks an object", field=name)
+            raise NotFound("object not found in the bucket", field=name)
         if await asyncio.to_thread(content_id, data) != content_hash:
-            remedy = "remove this object from the bucket; nodes that have it put it there again"
-            raise HashMismatch("has other bytes than its name says", field=name, remedy=remedy)
+            remedy = "remove this object from the bucket; nodes that have a copy will upload it again"
+            raise HashMismatch("is corrupt: its content does not match the hash in its name", field=name, remedy=remedy)
         return data
 
     # Documents that cannot be derived from the blocks.
@@ -187,7 +187,7 @@ class BucketSource:
                 break
             if size > MAX_DOCUMENTS_BYTES:
                 raise TooLarge(
-                    f"has more than {MAX_DOCUMENTS_BYTES} bytes", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
+                    f"contains more than {MAX_DOCUMENTS_BYTES} bytes", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
                 )
             documents |= {name: data for name, data in zip(batch, contents, strict=True) if data is not None}
         return dict(sorted(documents.items()))

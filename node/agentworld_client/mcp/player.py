@@ -299,26 +299,28 @@ class Player:
         is_registering = watch.is_registering  # read first: a registration may be committed during the requests below
         if tip := await watch.client.tip():  # catch up first, or the text would depend on timing
             await watch.until(lambda: watch.height >= tip.height)
-        pause = ["The world is paused. Actions wait until it resumes."] if await watch.is_paused() else []
+        pause = ["The world is paused. Actions are queued until it resumes."] if await watch.is_paused() else []
         tables = [(name, key) for name, key in watch.tables().items() if "." in name][:PAGE_ROWS]
         rows = {name: await watch.client.value(key + me) for name, key in tables}
         if me not in watch.places:
-            absence = "You are no longer in the world, and can only watch."
+            absence = "You are no longer in the world and can only observe."
             if is_registering:
-                absence = "You are not in the world yet: your registration is waiting."
+                absence = "You are not in the world yet: your registration is pending."
             return "\n".join([absence, *pause, *self._consume_news()])
         x, y = watch.places[me]
         nearest = heapq.nsmallest(MAX_NEARBY_AGENTS + 1, watch.places.items(), lambda item: math.dist(item[1], (x, y)))
         others = [f"{quoted(name)} at {place}" for name, place in nearest if name != me][:MAX_NEARBY_AGENTS]
         lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}.", *pause]
-        lines += [f"Nearest of {len(watch.places) - 1} others: {', '.join(others)}." if others else "You are alone."]
+        lines += [
+            f"Nearest agents ({len(watch.places) - 1} in total): {', '.join(others)}." if others else "You are alone."
+        ]
         states = [
             f"{name}: {quoted(state, VALUE_CHARACTERS, me)}"
             for name, state in watch.states.items()
             if state is not None
         ]
         lines += states[:MAX_MODULES]
-        own_rows = [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None]
+        own_rows = [f"Your row in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None]
         lines += own_rows[:MAX_MODULES]
         return "\n".join(lines + self._consume_news())
 
@@ -331,13 +333,13 @@ class Player:
         lines = [*self._notices]
         self._notices.clear()
         if self._dropped_messages:
-            lines.append(f"{self._dropped_messages} old messages are gone unread.")
+            lines.append(f"{self._dropped_messages} old messages were dropped before you read them.")
         mail = list[str]()
         while self._mail and len(mail) < MAX_NEWS and sum(map(len, mail)) < VALUE_CHARACTERS:
             mail.append(describe_event(self._pop_message()))
         lines += mail
         if self._mail:
-            lines.append(f"{len(self._mail)} more messages wait: look again.")
+            lines.append(f"{len(self._mail)} more unread messages. Call look again to read them.")
         known = {event.event_id for event in (*self._news, *self._caused)}
         others = [
             event for event in self._watch.emitted if event.height > self._seen_height and event.event_id not in known
@@ -345,7 +347,7 @@ class Player:
         news = sorted([*others, *self._news][-max(MAX_NEWS - len(mail), 1) :], key=lambda event: event.event_id)
         lines += map(describe_event, news)
         if len(self._news) > len(news):
-            lines.append("More has happened to you before that.")
+            lines.append("Earlier events that involve you were omitted.")
         self._news.clear()
         self._dropped_messages = 0
         self._seen_height = self._watch.height
@@ -376,8 +378,8 @@ class Player:
         room = VALUE_CHARACTERS * PAGE_ROWS // max(len(rows), 1)
         lines = [f"{quoted(key, MESSAGE_CHARACTERS)}: {quoted(value, room)}" for key, value in rows.items()][:PAGE_ROWS]
         if len(rows) > PAGE_ROWS:
-            lines.append("There are more: read on after the last.")
-        return "\n".join(lines) or "There is none."
+            lines.append("There are more rows. Call read again with after set to the last key.")
+        return "\n".join(lines) or "No matching rows."
 
     async def _visible_entries(self, prefix: str, *, after: str) -> list[dict[str, Any]]:
         """Return one page of state entries, and one more entry if there is a next page."""
@@ -407,9 +409,9 @@ class Player:
         caused = [event for event in self._caused if event.caused_by == receipt.action_id]
         self._news = deque((event for event in self._news if event.caused_by != receipt.action_id), self._news.maxlen)
         results = receipt.results if isinstance(receipt.results, dict) else {}
-        answers = [f"{name} answers {quoted(answer, MESSAGE_CHARACTERS)}" for name, answer in results.items()]
+        answers = [f"{name} returned {quoted(answer, MESSAGE_CHARACTERS)}" for name, answer in results.items()]
         events = [describe_event(event) for event in caused if event.kind != ACTION_TAKEN]
-        lines = [f"Done, in block {receipt.height}.", *answers[:MAX_MODULES], *events[:MAX_NEWS]]
+        lines = [f"Committed in block {receipt.height}.", *answers[:MAX_MODULES], *events[:MAX_NEWS]]
         if len(events) > MAX_NEWS:
             lines.append(f"And {len(events) - MAX_NEWS} more events.")
         return "\n".join(lines)

@@ -59,7 +59,7 @@ class PortableSchema:
         self._extra_name: str | None = None
         if declared.get("additionalProperties") is not False:
             self._extra_name = _create_name("payload", {*self._fields, *properties}, suffix=_JSON_SUFFIX)
-            description = "Further fields of the action, if it takes any, as a JSON object in a string."
+            description = "Additional fields of the action, if any, as a JSON object in a string."
             properties[self._extra_name] = {"type": "string", "description": description}
         # LangChain closes an object for strict mode only if it has `required`, so an empty list is published too.
         self.published: dict[str, Any] = {"type": "object", "properties": properties, "required": required}
@@ -74,7 +74,7 @@ class PortableSchema:
         for argument, value in _parse_json(json.dumps(arguments)).items():
             for name, decoded in self._decode_argument(argument, value).items():
                 if name in payload:
-                    raise ActionNotTaken("invalid_field", f"{name} is given twice; pass it only once")
+                    raise ActionNotTaken("invalid_field", f"{name} was passed twice; pass it only once")
                 payload[name] = decoded
         return payload
 
@@ -87,7 +87,7 @@ class PortableSchema:
         if argument == self._extra_name:
             extra = {} if value in (None, "") else _decode_json_argument(argument, value, {"type": "object"})
             if not isinstance(extra, dict):
-                raise ActionNotTaken("invalid_field", f"{argument} must hold a JSON object")
+                raise ActionNotTaken("invalid_field", f"{argument} must contain a JSON object")
             return extra
         name = self._declared_names.get(argument, argument)
         is_optional = name in self._fields and name not in self._required

@@ -57,7 +57,7 @@ class Transcript:
         except OSError as error:
             message, remedy = (
                 f"cannot be written: {reason_of(error)}",
-                "name a folder, which gets a file for each agent",
+                "specify a directory; one transcript file per agent is written to it",
             )
             raise InvalidField(message, field="record", value=path, remedy=remedy) from None
         self._hash = blake3()
@@ -83,13 +83,17 @@ class Transcript:
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise InvalidField("is written by another program", field=str(self.path), remedy="end that") from None
+            raise InvalidField(
+                "is locked by another process", field=str(self.path), remedy="stop that process first"
+            ) from None
         world_hash = genesis_hash(await self._agent.client.genesis())
         facts = {"agent": self._agent.id, "genesis_hash": world_hash, **facts}
         if self.path.stat().st_size:
             header, sealed = await _verify_seal(self.path, self._agent.client, self._agent.client.value)
             if header["agent"] != self._agent.id:
-                raise InvalidField("is the record of another agent", field=str(self.path), value=header["agent"])
+                raise InvalidField(
+                    "is the transcript of a different agent", field=str(self.path), value=header["agent"]
+                )
             self._seal_id = header["object"]
             self._sealed_lines = 0 if sealed is None else sealed["lines"]
             self._file.seek(0)
@@ -166,13 +170,13 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
     """
     header, sealed = await _verify_seal(path, client, read_state or await state_reader(client))
     if sealed is None:
-        raise HashMismatch(f"the ledger has no hash of this record, in {header['object']}", field=str(path))
+        raise HashMismatch(f"the ledger has no hash for this transcript in object {header['object']}", field=str(path))
     actions = number = 0
     with path.open("rb") as file:
         for number, line in enumerate(file, 1):
             if number <= sealed["lines"] and (claimed := _parse_line(line, path, number).get("action")):
                 if claimed not in await _actions_in_block(claimed, header["agent"], client):
-                    raise HashMismatch("the ledger has no such action", field=f"{path}, line {number}")
+                    raise HashMismatch("the recorded action is not in the ledger", field=f"{path}, line {number}")
                 actions += 1
     unsealed = number - sealed["lines"]
     return {"agent": header["agent"], "object": header["object"], **sealed, "actions": actions, "unsealed": unsealed}
@@ -205,9 +209,13 @@ async def _verify_seal(
     with path.open("rb") as file:
         header = _parse_line(line := file.readline(), path, 1)
         if not all(isinstance(header.get(name), str) for name in ("agent", "genesis_hash", "object")):
-            raise HashMismatch("is no record of `agentworld mcp`, or has lost its first line", field=str(path))
+            raise HashMismatch("is not an `agentworld mcp` transcript, or its first line is missing", field=str(path))
         if header["genesis_hash"] != genesis_hash(await client.genesis()):
-            raise WrongWorld("is a record of another world", field=str(path), remedy="use a folder for each world")
+            raise WrongWorld(
+                "is a transcript from a different world",
+                field=str(path),
+                remedy="use a separate directory for each world",
+            )
         seal_object: Any = await read_state(f"object/{header['object']}")
         if seal_object is None:
             return header, None
@@ -217,8 +225,10 @@ async def _verify_seal(
         for _, line in zip(range(1, count), file, strict=False):
             hasher.update(line)
     if not count or (seal_object["owner"], sealed.get("hash")) != (header["agent"], hasher.hexdigest()):
-        message = f"its first {count} lines are not those that {seal_object['owner']} has sealed in {header['object']}"
-        raise HashMismatch(message, field=str(path), remedy="use the file as it was written")
+        message = (
+            f"the first {count} lines do not match the hash that {seal_object['owner']} sealed in {header['object']}"
+        )
+        raise HashMismatch(message, field=str(path), remedy="use the original, unmodified file")
     return header, {"lines": count, "hash": sealed["hash"]}
 
 
@@ -226,6 +236,6 @@ def _parse_line(line: bytes, path: Path, number: int) -> dict[str, Any]:
     try:
         return dict(json.loads(line))
     except (ValueError, TypeError):
-        message = "is no line of a record of `agentworld mcp`"
+        message = "is not a valid line of an `agentworld mcp` transcript"
         remedy = "if this file is an archive, pass it with --source" if number == 1 else None
         raise HashMismatch(message, field=f"{path}, line {number}", remedy=remedy) from None

@@ -25,7 +25,7 @@ def how_to_install(extra: str) -> str:
     package = next(iter(metadata.distributions(name="agent-world")), None)
     source = package.read_text("direct_url.json") if package else None
     if source is None:
-        return f', in a checkout of agent-world: {pip_install()} ".[{extra}]"'
+        return f' from a checkout of agent-world: {pip_install()} ".[{extra}]"'
     return f": {pip_install()} {_requirement_for(json.loads(source), extra)}"
 
 
@@ -50,8 +50,8 @@ def native_notice() -> str:
 
     if not why_unused:
         return ""
-    command = f"in a checkout of agent-world, with Rust: {pip_install()} --force-reinstall ./native"
-    return f"agent-world-native {why_unused}, so nodes need more processor time; {command}"
+    command = f"build it in a checkout of agent-world (requires Rust): {pip_install()} --force-reinstall ./native"
+    return f"agent-world-native {why_unused}, so nodes use more CPU; {command}"
 
 
 def libp2p_notice() -> str:

@@ -16,21 +16,21 @@ log = logging.getLogger(__name__)
 
 LOG_INTERVAL_SECONDS = 60.0
 
-_PERMISSION_REMEDY = "give the user who runs this the right to it"
-_OPEN_FILES_REMEDY = "raise the limit of open files (ulimit -n)"
-_ADDRESS_REMEDY = "use an address that this machine has, or 0.0.0.0 for all of them"
-_SPACE_REMEDY = "free space or enlarge the volume"
+_PERMISSION_REMEDY = "grant the required permissions to the user that runs this process"
+_OPEN_FILES_REMEDY = "increase the open file limit (ulimit -n)"
+_ADDRESS_REMEDY = "use an address of this machine, or 0.0.0.0 for all interfaces"
+_SPACE_REMEDY = "free up disk space or expand the volume"
 _REMEDIES = {
     errno.EACCES: _PERMISSION_REMEDY,
     errno.EPERM: _PERMISSION_REMEDY,
-    errno.EROFS: "mount it so that it can be written to",
+    errno.EROFS: "mount the volume read-write",
     errno.EMFILE: _OPEN_FILES_REMEDY,
     errno.ENFILE: _OPEN_FILES_REMEDY,
     errno.ENOSPC: _SPACE_REMEDY,
     errno.EDQUOT: _SPACE_REMEDY,
-    errno.ENOMEM: "free memory",
-    errno.EAGAIN: "raise the limit of processes (ulimit -u)",
-    errno.EADDRINUSE: "choose another port, or stop what uses it",
+    errno.ENOMEM: "free up memory",
+    errno.EAGAIN: "increase the process limit (ulimit -u)",
+    errno.EADDRINUSE: "choose a different port, or stop the process that is using it",
     errno.EADDRNOTAVAIL: _ADDRESS_REMEDY,
     errno.EAFNOSUPPORT: _ADDRESS_REMEDY,
 }
