@@ -32,7 +32,7 @@ function writeHead(out, major, number) {
   }
   // The codes 24 to 27 announce an argument of 1, 2, 4 or 8 bytes.
   const power = [8n, 16n, 32n, 64n].findIndex((bits) => argument >> bits === 0n);
-  if (power === -1) throw new RangeError(`${argument} has more than 64 bits`);
+  if (power === -1) throw new RangeError(`${argument} does not fit in 64 bits`);
   out.push((major << 5) | (24 + power));
   for (let shift = 8 * 2 ** power - 8; shift >= 0; shift -= 8) out.push(Number((argument >> BigInt(shift)) & 255n));
 }
@@ -50,7 +50,7 @@ function writeValue(out, value) {
     if (value < 0) writeHead(out, 1, -1n - BigInt(value));
     else writeHead(out, 0, value);
   } else if (typeof value === "string") {
-    if (value.isWellFormed?.() === false) throw new TypeError("text has half a character");
+    if (value.isWellFormed?.() === false) throw new TypeError("the string contains a lone surrogate");
     writeBytes(out, 3, utf8.encode(value));
   } else if (value instanceof Uint8Array) writeBytes(out, 2, value);
   else if (Array.isArray(value)) {
@@ -65,7 +65,7 @@ function writeValue(out, value) {
       writeValue(out, key);
       writeValue(out, value[key]);
     }
-  } else throw new TypeError("only whole numbers, text, true, false, null, lists and objects can be sent");
+  } else throw new TypeError("only integers, strings, booleans, null, arrays and objects can be encoded");
 }
 
 /**
@@ -78,7 +78,7 @@ function writeValue(out, value) {
 function decode(bytes) {
   let offset = 0;
   const readBytes = (length) => {
-    if (offset + length > bytes.length) throw new RangeError("ends too early");
+    if (offset + length > bytes.length) throw new RangeError("unexpected end of CBOR data");
     return bytes.subarray(offset, (offset += length));
   };
   const readValue = () => {
@@ -86,10 +86,10 @@ function decode(bytes) {
     const major = initialByte >> 5;
     let argument = initialByte & 31;
     if (major === 7) {
-      if (!(argument >= 20 && argument <= 22)) throw new TypeError("is no value of a world");
+      if (!(argument >= 20 && argument <= 22)) throw new TypeError("unsupported CBOR value");
       return [false, true, null][argument - 20];
     }
-    if (argument > 27) throw new TypeError("has no length");
+    if (argument > 27) throw new TypeError("CBOR values of indefinite length are not supported");
     if (argument > 23) {
       const wide = readBytes(2 ** (argument - 24)).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
       argument = wide <= Number.MAX_SAFE_INTEGER ? Number(wide) : wide;
@@ -101,12 +101,12 @@ function decode(bytes) {
         : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
-    if (major === 6 || argument > bytes.length) throw new TypeError("is no value of a world");
+    if (major === 6 || argument > bytes.length) throw new TypeError("unsupported CBOR value");
     if (major === 4) return Array.from({ length: argument }, readValue);
     return Object.fromEntries(Array.from({ length: argument }, () => [readValue(), readValue()]));
   };
   const value = readValue();
-  if (offset < bytes.length) throw new RangeError("goes on behind its end");
+  if (offset < bytes.length) throw new RangeError("trailing bytes after the CBOR value");
   return value;
 }
 
@@ -219,10 +219,10 @@ const requireEd25519 = () => (ed25519Probe ??= probeEd25519());
 
 async function probeEd25519() {
   const subtle = globalThis.crypto?.subtle;
-  if (!subtle) throw new CannotSign("browsers sign and check only on pages from https:// and from this machine");
+  if (!subtle) throw new CannotSign("signing and verification require a page served over https:// or from localhost");
   await subtle.generateKey("Ed25519", false, ["sign", "verify"]).catch(() => {
-    const reason = "this browser is too old to sign and check (Ed25519)";
-    throw new CannotSign(`${reason}; Chrome and Edge can from 137 on, Firefox from 129, Safari from 17`);
+    const reason = "this browser does not support Ed25519 signatures";
+    throw new CannotSign(`${reason}; use Chrome or Edge 137, Firefox 129, Safari 17, or a later version`);
   });
   return subtle;
 }
@@ -280,7 +280,7 @@ async function makeKey() {
  */
 async function readKey(pem) {
   const throwInvalid = () => {
-    throw new Error("this is no file of a private Ed25519 key; `agentworld keys generate` makes one");
+    throw new Error("the file is not an Ed25519 private key; create a key with `agentworld keys generate`");
   };
   const subtle = await requireEd25519();
   const importKey = (pkcs8, extractable) => subtle.importKey("pkcs8", pkcs8, ALGORITHM, extractable, ["sign"]);
@@ -375,7 +375,7 @@ const isUnique = (list) => new Set(list).size === list.length;
 function parseMessage(name, list) {
   const [number, ...fields] = MESSAGE_FIELDS[name];
   const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
-  check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `is no ${name}`);
+  check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `the data is not a valid ${name}`);
   const message = { encoded: list };
   fields.forEach((field, index) => {
     const [key, type] = field.split(/[:?]/);
@@ -390,7 +390,7 @@ function parseMessage(name, list) {
 /** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
 function decodeMessage(name, bytes) {
   const list = decode(bytes);
-  check(hex(encode(list)) === hex(bytes), `is no ${name}: there is a shorter encoding`);
+  check(hex(encode(list)) === hex(bytes), `the data is not a valid ${name}: its encoding is not canonical`);
   return parseMessage(name, list);
 }
 
@@ -420,22 +420,23 @@ const directoryHash = (directory) => contentId(encode(unsignedDirectory(director
  * have signed it as well.
  */
 async function checkNextDirectory(previous, next) {
-  check(next.world_id === previous.world_id, "the directory is of another world");
-  check(next.epoch === previous.epoch + 1, `the directory after epoch ${previous.epoch} has the epoch ${next.epoch}`);
-  check(next.previous_hash === directoryHash(previous), "the directory follows another one");
+  check(next.world_id === previous.world_id, "the membership directory belongs to a different world");
+  check(next.epoch === previous.epoch + 1, `expected directory epoch ${previous.epoch + 1}, got ${next.epoch}`);
+  check(next.previous_hash === directoryHash(previous), "the membership directory has the wrong previous hash");
   checkDirectoryStructure(next);
   const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
   check(
     previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
-    "a revocation was undone",
+    "the membership directory omits an earlier revocation",
   );
   const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
   const signers = next.signatures.map((entry) => entry.key_id);
-  check(isUnique(signers), "a key has signed the directory twice");
+  check(isUnique(signers), "the membership directory is signed twice by the same key");
   const bytes = signedBytes("directory", next.world_id, unsignedDirectory(next));
   for (const { key_id: id, signature } of next.signatures) {
-    check(keys.has(id), "a stranger has signed the directory");
-    check(await verifySignature(keys.get(id).public_key, signature, bytes), "a signature of the directory is wrong");
+    check(keys.has(id), "the membership directory is signed by an unknown key");
+    const isValid = await verifySignature(keys.get(id).public_key, signature, bytes);
+    check(isValid, "the membership directory has an invalid signature");
   }
   const revoked = ({ revoked }, { key_id: id }) => revoked.some((entry) => entry.key_id === id);
   for (const directory of [previous, next]) {
@@ -443,7 +444,7 @@ async function checkNextDirectory(previous, next) {
     const meetsThreshold = validSigners.length >= directory.governance_threshold;
     check(
       meetsThreshold || (directory === next && !governanceChanged(previous, next)),
-      "too few have signed the directory",
+      "the membership directory does not have enough governance signatures",
     );
   }
 }
@@ -462,22 +463,25 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   const revokedIds = revoked.map((entry) => entry.key_id);
   const peers = members.map((member) => member.peer_id).filter(Boolean);
   const totalWeight = members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
-  check(["Byzantine", "Crash"].includes(directory.fault_model), "the directory has an unknown fault model");
-  check(directory.activation_delay >= 0 && directory.activation_delay <= 1024, "the directory has a wrong delay");
+  check(["Byzantine", "Crash"].includes(directory.fault_model), "the membership directory has an unknown fault model");
+  check(
+    directory.activation_delay >= 0 && directory.activation_delay <= 1024,
+    "the membership directory has an invalid activation delay",
+  );
   const { expires_at_ms: expires, governance_threshold: threshold } = directory;
-  check(expires === null || expires > directory.issued_at_ms, "the directory expires before it was issued");
+  check(expires === null || expires > directory.issued_at_ms, "the membership directory expires before it was issued");
   check(
     members.length && members.every((member) => member.weight >= 1 && member.keys.length),
-    "the directory lacks members",
+    "the membership directory has no members, or a member without weight or keys",
   );
-  check(totalWeight < 1n << 63n, "the weights are too large");
-  check(threshold >= 1 && threshold <= governance.length, "the directory has a wrong threshold");
+  check(totalWeight < 1n << 63n, "the total voting weight is too large");
+  check(threshold >= 1 && threshold <= governance.length, "the membership directory has an invalid threshold");
   const keyIdLists = [keys, governance].map((list) => list.map((key) => key.key_id));
   for (const list of [members.map((member) => member.member_id), peers, ...keyIdLists])
-    check(isUnique(list), "the directory has something twice");
+    check(isUnique(list), "the membership directory has a duplicate member, peer or key");
   check(isUnique(revokedIds) && isEqual(revokedIds, [...revokedIds].sort()), "the revoked keys are not in order");
   for (const { key_id: id, public_key: key } of [...keys, ...governance]) {
-    check(key.length === 32 && contentId(key).startsWith(id) && id.length === 32, "a key has another id");
+    check(key.length === 32 && contentId(key).startsWith(id) && id.length === 32, "a key ID does not match its key");
     check(!revokedIds.includes(id), "a revoked key is in use");
   }
 }
@@ -485,29 +489,29 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
 /** Throw unless the certificate has valid votes for exactly this block from a quorum of the directory's members. */
 async function checkBlock({ block, certificate }, directory) {
   const hash = contentId(encode(block.encoded));
-  check(block.world_id === directory.world_id, "the block is of another world");
-  check(certificate.world_id === block.world_id, "the votes are of another world");
-  check(block.directory_epoch === directory.epoch, "the block names another epoch");
-  check(block.directory_hash === directoryHash(directory), "the block names another directory");
-  check(certificate.directory_epoch === directory.epoch, "the votes are of another epoch");
-  check(certificate.height === block.height && certificate.block_hash === hash, "the votes are for another block");
+  check(block.world_id === directory.world_id, "the block belongs to a different world");
+  check(certificate.world_id === block.world_id, "the votes belong to a different world");
+  check(block.directory_epoch === directory.epoch, "the block references a different directory epoch");
+  check(block.directory_hash === directoryHash(directory), "the block references a different membership directory");
+  check(certificate.directory_epoch === directory.epoch, "the votes belong to a different directory epoch");
+  check(certificate.height === block.height && certificate.block_hash === hash, "the votes are for a different block");
   const roundsAfterBlock = certificate.term - block.term || certificate.attempt - block.attempt;
   check(roundsAfterBlock >= 0, "the votes are older than the block");
   const notYetVoted = new Map(directory.members.map((member) => [member.member_id, member]));
   let weight = 0n;
   for (const { validator_id: id, key_id: keyId, signature } of certificate.votes) {
     const key = notYetVoted.get(id)?.keys.find((candidate) => candidate.key_id === keyId);
-    check(key, `${id} has voted before, or has no such key`);
+    check(key, `${id} voted twice or with an unknown key`);
     const { world_id: world, height, term, attempt, directory_epoch: epoch } = certificate;
     const vote = [22, world, height, term, attempt, PRECOMMIT, hash, epoch, id, keyId, new Uint8Array()];
     const bytes = signedBytes("vote", world, vote);
-    check(await verifySignature(key.public_key, signature, bytes), `the vote of ${id} is wrong`);
+    check(await verifySignature(key.public_key, signature, bytes), `the vote of ${id} has an invalid signature`);
     weight += BigInt(notYetVoted.get(id).weight);
     notYetVoted.delete(id);
   }
   const totalWeight = directory.members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
   const isQuorum = directory.fault_model === "Crash" ? 2n * weight > totalWeight : 3n * weight > 2n * totalWeight;
-  check(isQuorum, "the votes are no quorum");
+  check(isQuorum, "the votes do not form a quorum");
 }
 
 // State proofs. A proof is the list of tree nodes on the path from the state root to a key.
@@ -529,10 +533,10 @@ function verifyStateProof(root, key, nodes) {
   let expectedHash = root;
   let value = null;
   for (const bytes of nodes) {
-    check(expectedHash !== null && contentId(bytes) === expectedHash, "the path does not lead from the state root");
+    check(expectedHash !== null && contentId(bytes) === expectedHash, "the proof does not match the state root");
     [expectedHash, value] = followNode(bytes, key);
   }
-  check(expectedHash === null, "the path ends too early");
+  check(expectedHash === null, "the Merkle proof is incomplete");
   return value;
 }
 
@@ -721,17 +725,17 @@ function resolveUrl(address) {
  */
 async function request(address, accept, { headers = {}, ...options } = {}) {
   if (!/^https?:/.test(resolveUrl(address))) {
-    const message = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
+    const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
   for (let [lastMessage, retries] = ["", 0]; ; retries++) {
     const response = await fetch(address, { headers: { Accept: accept, ...headers }, ...options }).catch((error) => {
-      throw options.signal?.aborted ? error : new GatewayError("the gateway does not answer");
+      throw options.signal?.aborted ? error : new GatewayError("the gateway is not responding");
     });
     if (response.ok) return response;
     const { error, status } = (await response.json().catch(() => null)) ?? {};
-    const pendingMessage = status === "pooled" && "not in a block yet; it may still come";
-    const message = error ? inWords(error) : pendingMessage || `the gateway answers ${response.status}`;
+    const pendingMessage = status === "pooled" && "the action is still pending and may be committed later";
+    const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
     // A different message means that the gateway is making progress, and a paused world may stay paused for any length
     // of time. Neither should use up the retries.
     if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
@@ -1038,7 +1042,7 @@ export class Prover {
   async #fetchDirectories(epoch) {
     if (!this.#directories.length) {
       const genesis = await this.#fetchCbor("v1/genesis");
-      check(contentId(genesis) === this.genesisHash, "the gateway has another genesis");
+      check(contentId(genesis) === this.genesisHash, "the gateway's genesis does not match the trusted genesis hash");
       this.#directories = [decodeMessage("genesis", genesis).directory];
     }
     while (this.#directories.length < epoch) {
@@ -1065,7 +1069,7 @@ export class Prover {
    */
   async block(height) {
     const bundle = decodeMessage("block_bundle", await this.#fetchCbor(`v1/blocks/${height}`));
-    check(bundle.block.height === height, "the gateway has sent another block");
+    check(bundle.block.height === height, "the gateway returned a different block than requested");
     await checkBlock(bundle, await this.#getDirectory(bundle.block.directory_epoch));
     return bundle;
   }
@@ -1096,12 +1100,12 @@ export class Prover {
   async action(id, height) {
     const bundle = await this.block(height);
     const { block, batch } = bundle;
-    check(contentId(encode(batch.encoded)) === block.action_root, "the actions are not those of the block");
+    check(contentId(encode(batch.encoded)) === block.action_root, "the actions do not match the block's action root");
     const bytes = await this.#fetchCbor(`v1/blobs/${block.receipts_root}`);
-    check(contentId(bytes) === block.receipts_root, "the receipts are not those of the block");
+    check(contentId(bytes) === block.receipts_root, "the receipts do not match the block's receipts root");
     const receipt = decodeMessage("receipts", bytes).receipts.find((candidate) => candidate.action_id === id);
     const action = batch.actions[receipt?.position];
-    check(action?.action_id === id, "the block has no such action");
+    check(action?.action_id === id, "the block does not contain the action");
     return { ...bundle, action, receipt };
   }
 }

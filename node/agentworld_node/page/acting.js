@@ -140,17 +140,17 @@ export class Player extends Agent {
     const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
     await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position }).catch((error) => {
       if (error.code === "unauthorized" && error.message.includes("another key"))
-        throw new Error(`the name ${id} is taken: choose another, or say below how it is yours`);
+        throw new Error(`The name ${id} is already taken. Choose another name, or import its key below.`);
       if (error.code !== "already_exists") throw error;
     });
     this.pendingKey = null;
     await this.adopt([{ id, key, publicKey }]);
     if (pem && (saveKeyFile || !this.isStored)) download(`${id}.pem`, pem);
     if (!this.isStored)
-      return `This browser stores nothing for this page. To be ${id} again, join with the key's file.`;
+      return `Browser storage is unavailable. To act as ${id} again later, join with the agent's key file.`;
     if (!Object.keys(look).length) return "";
     const lookCreated = this.act("object.create", { object_id: id, data: look });
-    return lookCreated.then(() => "", (error) => `You have joined, without your icon and colour: ${error.message}`);
+    return lookCreated.then(() => "", (error) => `You joined, but your icon and color were not set: ${error.message}`);
   }
 
   /** Load an agent's newest messages into `person.mail`. Delete old ones if a full mailbox would refuse new mail. */
@@ -181,7 +181,7 @@ const LOOPBACK_HOSTS = ["127.0.0.1", "localhost", "[::1]"];
 function requestKeys(address) {
   const { origin } = new URL(address);
   const popup = open(address, KEY_TRANSFER, "popup,width=520,height=420");
-  if (!popup) throw new Error("the browser has not opened the other page; allow pop-ups here");
+  if (!popup) throw new Error("The browser blocked the pop-up window. Allow pop-ups for this site and try again.");
   const cleanup = new AbortController();
   return new Promise((resolve) => {
     const onMessage = ({ source, origin: senderOrigin, data }) => {
@@ -200,7 +200,7 @@ function offerKeys(people) {
   if (window.name !== KEY_TRANSFER || !opener) return;
   onmessage = async ({ source, origin, data }) => {
     if (source !== opener || data !== KEY_TRANSFER || !LOOPBACK_HOSTS.includes(new URL(origin).hostname)) return;
-    const question = `May the page at ${origin} act as ${people.map(({ id }) => id).join(", ")}, from now on?`;
+    const question = `Allow ${origin} to act as ${people.map(({ id }) => id).join(", ")} permanently?`;
     const allowed = people.length && (await confirmAction(question, "Allow")) ? people : [];
     opener.postMessage(allowed.map(({ id, key, publicKey }) => ({ id, key, publicKey })), origin);
   };
@@ -209,7 +209,10 @@ function offerKeys(people) {
 
 /** Ask the user to confirm an irreversible step in a modal dialog, and return whether they did. */
 export function confirmAction(question, confirmLabel) {
-  const buttons = [el("button", {}, "Cancel"), el("button", { className: "main", value: "yes" }, confirmLabel)];
+  const buttons = [
+    el("button", { value: "no" }, "Cancel"),
+    el("button", { className: "main", value: "yes" }, confirmLabel),
+  ];
   const dialog = el("dialog", {}, el("p", {}, question), el("div", { className: "pair" }, ...buttons));
   document.body.append(dialog);
   dialog.showModal();
@@ -220,15 +223,15 @@ export function confirmAction(question, confirmLabel) {
 }
 
 /** Create a form that calls `submit`, and shows the text that it returns or the error that it throws. */
-function createForm(fields, label, submit) {
+function createForm(id, fields, label, submit) {
   const status = el("p", { role: "status" });
   const button = el("button", { className: "main", textContent: label });
-  const form = el("form", {}, ...fields, button, status);
+  const form = el("form", { id }, ...fields, button, status);
   form.onsubmit = async (event) => {
     event.preventDefault();
     button.disabled = true;
     status.className = "soft";
-    status.textContent = "Waiting …";
+    status.textContent = "Submitting…";
     try {
       status.textContent = (await submit()) ?? "";
       status.className = "good";
@@ -252,26 +255,32 @@ const createSelect = (name, emptyLabel, values) =>
 /** Create the forms for joining a world. On success, `onJoined` is called with a notice for the user or "". */
 export function createJoinForms(me, position, onJoined) {
   const guestName = `guest-${100 + crypto.getRandomValues(new Uint16Array(1))[0] % 900}`;
-  const title = "small letters, digits and hyphens, at most 63";
+  const title = "Use up to 63 lowercase letters, digits and hyphens.";
   // Phone keyboards capitalize the first letter and add a space after a suggested word, so tolerate both.
   const pattern = "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?\\s*";
   const name = el("input", { value: guestName, required: true, pattern, title, autocapitalize: "none" });
   name.oninput = () => (name.value = name.value.toLowerCase().trimStart().replace(/\s+(?=\S)/g, "-"));
-  const [icon, color] = [createSelect("icon", "first letter", ICONS), createSelect("color", "any", COLORS)];
+  const [icon, color] = [createSelect("icon", "First letter", ICONS), createSelect("color", "Automatic", COLORS)];
   const saveKeyFile = el("input", { type: "checkbox" });
   const file = el("input", { type: "file", accept: ".pem", multiple: true });
   file.onchange = () => (name.value = file.files[0]?.name.match(/^[a-z0-9-]+/)?.[0] ?? name.value);
-  const looks = el("div", { className: "pair" }, labeled("Icon", icon), labeled("Colour", color));
-  const saveKeyLabel = el("label", { className: "check" }, saveKeyFile, "Save my key as a file, too");
-  const warning = "Otherwise the key is only in this browser. Safari deletes it after seven days without a visit.";
-  const join = createForm([labeled("Name", name), looks, saveKeyLabel, el("small", {}, warning)], "Join", async () => {
+  const looks = el("div", { className: "pair" }, labeled("Icon", icon), labeled("Color", color));
+  const saveKeyLabel = el("label", { className: "check" }, saveKeyFile, "Download a backup of my key");
+  const warning =
+    "Without a backup, your key is stored only in this browser. Safari deletes it after seven days without a visit.";
+  const fields = [labeled("Name", name), looks, saveKeyLabel, el("small", {}, warning)];
+  const join = createForm("join-form", fields, "Join", async () => {
     const look = Object.fromEntries(
       [icon, color].filter(({ value }) => value).map((input) => [input.name, input.value]),
     );
     onJoined(await me.join(name.value.trim(), position, { files: file.files, saveKeyFile: saveKeyFile.checked, look }));
   });
-  const hint = el("small", {}, "Choose them, then Join. Programs keep theirs in ~/.local/share/agentworld/.agents");
-  join.append(el("h3", {}, "Somebody who is here already"), el("label", {}, "Files of keys", file, hint));
+  const hint = el(
+    "small",
+    {},
+    "Select key files, then click Join. The CLI and the Python client store keys in ~/.local/share/agentworld/.agents",
+  );
+  join.append(el("h3", {}, "Use an existing agent"), el("label", {}, "Key files", file, hint));
   const defaultAddress = location.host === "127.0.0.1:8080" ? "http://localhost:8080" : "http://127.0.0.1:8080";
   const address = el("input", {
     type: "url",
@@ -281,10 +290,12 @@ export function createJoinForms(me, position, onJoined) {
     value: defaultAddress,
   });
   const importForm = createForm(
-    [labeled("Or mine at another address, as before a fork", address)],
-    "Bring them",
+    "import-form",
+    [labeled("Or import your keys from the web UI at another address, for example after a fork", address)],
+    "Import keys",
     async () => {
-      if (!(await me.adopt(await requestKeys(address.value)))) throw new Error("nobody of this world has come");
+      if (!(await me.adopt(await requestKeys(address.value))))
+        throw new Error("No keys were imported for any agent in this world.");
       onJoined("");
     },
   );
@@ -341,7 +352,7 @@ export function createActionForm(me, description, to, recentActions) {
   const modulesFirst = (name) => (isBuiltIn(name) ? 1 : 0);
   options.sort((a, b) => modulesFirst(a) - modulesFirst(b));
   const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((name) => new Option(name)));
-  kind.append(new Option("other …", ""));
+  kind.append(new Option("Other…", ""));
   // If the modules change while the user is typing, the new form reuses the unchanged inputs of the old one.
   const previous = currentForm?.id === me.id && currentForm.kind.isConnected ? currentForm : null;
   const otherKind = previous?.otherKind ?? el("input", { id: "other-kind", required: true, autocapitalize: "none" });
@@ -353,7 +364,7 @@ export function createActionForm(me, description, to, recentActions) {
     let inputs;
     [inputs, readPayload] = createPayloadInputs(schema, examplePayloads[kind.value], formState.inputs);
     fieldBox.replaceChildren(
-      kind.value ? el("p", {}, schema.description ?? "") : labeled("Kind", otherKind),
+      kind.value ? el("p", {}, schema.description ?? "") : labeled("Action kind", otherKind),
       ...inputs,
     );
   };
@@ -368,12 +379,12 @@ export function createActionForm(me, description, to, recentActions) {
     kind.form.querySelector("[role=status]").textContent = "";
   };
   renderFields();
-  return createForm([kind, fieldBox], "Sign and send", async () => {
+  return createForm("action-form", [kind, fieldBox], "Sign and submit", async () => {
     const values = readPayload();
     for (const field of isBuiltIn(kind.value) ? ["to", "object_id"] : [])
       if (typeof values[field] === "string") values[field] = normalizeName(values[field]);
     const { height, results = {} } = await me.act(kind.value || otherKind.value.trim(), values);
-    const answers = Object.entries(results).map(([module, answer]) => ` ${module} answers ${formatValue(answer)}.`);
-    return `Taken, in block ${height}.${answers.join("")}`;
+    const answers = Object.entries(results).map(([module, answer]) => ` ${module} returned ${formatValue(answer)}.`);
+    return `Committed in block ${height}.${answers.join("")}`;
   });
 }

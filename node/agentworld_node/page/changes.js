@@ -29,7 +29,7 @@ export function diffValues(before, after, path = []) {
 }
 
 const agentSummary = ({ agents, resources }, id) =>
-  agents.has(id) ? { position: agents.get(id), ...(resources.has(id) && { has: resources.get(id) }) } : undefined;
+  agents.has(id) ? { position: agents.get(id), ...(resources.has(id) && { resources: resources.get(id) }) } : undefined;
 const objectSummary = (scene, id) => {
   const { data, owner } = scene.objects.get(id) ?? {};
   return owner && { owner, ...(isCollection(data) && !Array.isArray(data) ? data : { data }) };

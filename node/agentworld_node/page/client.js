@@ -77,17 +77,17 @@ function resolveUrl(address) {
  */
 async function request(address, accept, { headers = {}, ...options } = {}) {
   if (!/^https?:/.test(resolveUrl(address))) {
-    const message = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
+    const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
   for (let [lastMessage, retries] = ["", 0]; ; retries++) {
     const response = await fetch(address, { headers: { Accept: accept, ...headers }, ...options }).catch((error) => {
-      throw options.signal?.aborted ? error : new GatewayError("the gateway does not answer");
+      throw options.signal?.aborted ? error : new GatewayError("the gateway is not responding");
     });
     if (response.ok) return response;
     const { error, status } = (await response.json().catch(() => null)) ?? {};
-    const pendingMessage = status === "pooled" && "not in a block yet; it may still come";
-    const message = error ? inWords(error) : pendingMessage || `the gateway answers ${response.status}`;
+    const pendingMessage = status === "pooled" && "the action is still pending and may be committed later";
+    const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
     // A different message means that the gateway is making progress, and a paused world may stay paused for any length
     // of time. Neither should use up the retries.
     if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
@@ -394,7 +394,7 @@ export class Prover {
   async #fetchDirectories(epoch) {
     if (!this.#directories.length) {
       const genesis = await this.#fetchCbor("v1/genesis");
-      check(contentId(genesis) === this.genesisHash, "the gateway has another genesis");
+      check(contentId(genesis) === this.genesisHash, "the gateway's genesis does not match the trusted genesis hash");
       this.#directories = [decodeMessage("genesis", genesis).directory];
     }
     while (this.#directories.length < epoch) {
@@ -421,7 +421,7 @@ export class Prover {
    */
   async block(height) {
     const bundle = decodeMessage("block_bundle", await this.#fetchCbor(`v1/blocks/${height}`));
-    check(bundle.block.height === height, "the gateway has sent another block");
+    check(bundle.block.height === height, "the gateway returned a different block than requested");
     await checkBlock(bundle, await this.#getDirectory(bundle.block.directory_epoch));
     return bundle;
   }
@@ -452,12 +452,12 @@ export class Prover {
   async action(id, height) {
     const bundle = await this.block(height);
     const { block, batch } = bundle;
-    check(contentId(encode(batch.encoded)) === block.action_root, "the actions are not those of the block");
+    check(contentId(encode(batch.encoded)) === block.action_root, "the actions do not match the block's action root");
     const bytes = await this.#fetchCbor(`v1/blobs/${block.receipts_root}`);
-    check(contentId(bytes) === block.receipts_root, "the receipts are not those of the block");
+    check(contentId(bytes) === block.receipts_root, "the receipts do not match the block's receipts root");
     const receipt = decodeMessage("receipts", bytes).receipts.find((candidate) => candidate.action_id === id);
     const action = batch.actions[receipt?.position];
-    check(action?.action_id === id, "the block has no such action");
+    check(action?.action_id === id, "the block does not contain the action");
     return { ...bundle, action, receipt };
   }
 }

@@ -30,7 +30,7 @@ export async function connect() {
     const status = await get("v1/status");
     if (genesis !== status.genesis_hash) {
       if (genesis) {
-        notify("The world was started anew: what was here before is gone.");
+        notify("The world was recreated. Its previous state and history are no longer available here.");
         view.past = view.compared = null;
         view.selection = {};
         timelineHeight = 0;
@@ -83,17 +83,18 @@ async function showHealth() {
     const { stalled, message } = consensus.verdict;
     const reachableCount = view.validators.filter((validator) => validator.in_touch).length;
     const behindReason = status.sync.state !== "in_sync" && status.sync.reason;
-    const quietText = view.live?.time ? `Quiet since ${formatTime(view.live.time)}` : "No block yet";
+    const quietText = view.live?.time ? `Idle since ${formatTime(view.live.time)}` : "No blocks yet";
     const isRecent = view.live?.time && Date.now() - view.live.time < 15_000;
     $("state").className = stalled || behindReason ? "bad" : "";
     let stateText = quietText;
     if (stalled) stateText = "Stalled";
-    else if (behindReason) stateText = "Behind";
-    else if (isRecent) stateText = "Moving";
+    else if (behindReason) stateText = "Out of sync";
+    else if (isRecent) stateText = "Running";
     $("state").textContent = stateText;
-    const sequencerText = `${status.writer.holder ?? "nobody"} writes`;
-    const reachableText = `${reachableCount} of ${view.validators.length} validators in touch`;
-    $("more").textContent = stalled ? message : behindReason || `${sequencerText} · ${reachableText}`;
+    $("state").dataset.leader = status.writer.holder ?? "";
+    const leaderText = status.writer.holder ? `Leader: ${status.writer.holder}` : "No leader";
+    const reachableText = `${reachableCount} of ${view.validators.length} validators reachable`;
+    $("more").textContent = stalled ? message : behindReason || `${leaderText} · ${reachableText}`;
   } catch (error) {
     showDisconnected(error);
   }
@@ -101,8 +102,8 @@ async function showHealth() {
 
 function showDisconnected(error) {
   $("state").className = "bad";
-  $("state").textContent = "Not connected";
-  $("more").textContent = `${error.message}. The page goes on by itself when it can.`;
+  $("state").textContent = "Disconnected";
+  $("more").textContent = `${error.message}. Reconnecting automatically…`;
 }
 
 // Browsers allow six connections per origin, so a hidden tab must not occupy one with its event stream.

@@ -8,7 +8,7 @@ function parseJson(name, text) {
   try {
     return fromJson(text);
   } catch (error) {
-    throw new Error(`${name} is no JSON: ${error.message}`);
+    throw new Error(`${name} is not valid JSON: ${error.message}`);
   }
 }
 
@@ -28,7 +28,7 @@ function createInput(name, schema, value, isRequired) {
   }
   if (isPair(schema)) {
     const parts = [0, 1].map((index) => createInput(name, schema.items, value?.[index], isRequired));
-    parts.forEach(([element], index) => (element.ariaLabel = `${name}, ${index ? "second" : "first"}`));
+    parts.forEach(([element], index) => (element.ariaLabel = `${name}, ${index ? "second" : "first"} value`));
     const readPair = () =>
       parts.some(([element]) => element.value) ? parts.map(([, readValue]) => readValue() ?? null) : undefined;
     return [el("div", { className: "pair" }, ...parts.map(([element]) => element)), readPair];
@@ -42,7 +42,7 @@ function createInput(name, schema, value, isRequired) {
   const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
   if (type === "integer")
     Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
-  else element.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
+  else element.placeholder = { array: '["JSON", "array"]', object: '{"key": "value"}' }[type] ?? "";
   // For a field that is required or has a default, an empty input means null or "" if the type allows that.
   const emptyIsValue = isRequired || "default" in schema;
   let emptyValue;
@@ -70,7 +70,7 @@ const isPair = ({ type, items, minItems, maxItems }) =>
 export function createPayloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
   const getOrCreate = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);
   if (!properties) {
-    const attributes = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
+    const attributes = { rows: 3, spellcheck: false, ariaLabel: "Payload (JSON)", value: toJson(example) };
     const element = getOrCreate("", () => el("textarea", attributes));
     const box = el("details", { open: element.value !== "{}" }, el("summary", {}, element.ariaLabel), element);
     return [[box], () => parseJson("The payload", element.value)];
@@ -80,7 +80,7 @@ export function createPayloadInputs({ properties, required = [] }, example = {},
     const value = isRequired && Object.hasOwn(example, name) ? example[name] : schema.default;
     const key = toJson([name, isRequired, { ...schema, description: null }]);
     const [element, readValue] = getOrCreate(key, () => createInput(name, schema, value, isRequired));
-    const limits = element.tagName === "INPUT" && (describeSchema(schema) || "text, or JSON");
+    const limits = element.tagName === "INPUT" && (describeSchema(schema) || "text or JSON");
     const hint = [schema.description, limits, !isRequired && "optional"].filter(Boolean).join(" · ");
     return { name, readValue, label: el("label", {}, name, element, el("small", {}, hint)) };
   });

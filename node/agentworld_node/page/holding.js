@@ -21,9 +21,9 @@ const pauseButton = el("button", {
   onclick: () => sendCommand({ do: timeState.paused ? "run" : "pause" }),
 });
 const stepButton = el("button", { id: "step", textContent: "Step", onclick: () => sendCommand({ do: "step" }) });
-const speedSelect = el("select", { id: "faster", ariaLabel: "Speed of the world", title: "Speed of the world" });
-const controls = el("div", { id: "holding", role: "group", ariaLabel: "Time of the world", hidden: true });
-stepButton.title = "Let in the actions that wait, and one beat";
+const speedSelect = el("select", { id: "faster", ariaLabel: "Simulation speed", title: "Simulation speed" });
+const controls = el("div", { id: "holding", role: "group", ariaLabel: "Time controls", hidden: true });
+stepButton.title = "Run the queued actions and one beat (timer event)";
 speedSelect.append(...SPEEDS.map((value) => el("option", { value, textContent: `${value}×` })));
 speedSelect.onchange = () => sendCommand({ speed: Number(speedSelect.value) });
 controls.append(pauseButton, stepButton, speedSelect);
@@ -39,16 +39,17 @@ async function postToSupervisor(body) {
 
 async function sendCommand(body) {
   commandCounter++;
-  await postToSupervisor(body).then(render, (error) => notify(`Time cannot be held: ${error.message}`));
+  await postToSupervisor(body).then(render, (error) => notify(`Time control failed: ${error.message}`));
   commandCounter++;
 }
 
 function render(state) {
   timeState = state;
   const pausedText = timeState.beat === null ? "Paused" : `Paused after beat ${timeState.beat}`;
-  const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed} times as fast` : "";
-  if (timeState.recording) paceLabel.textContent = "A recording";
+  const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed}× speed` : "";
+  if (timeState.recording) paceLabel.textContent = "Recorded run";
   else paceLabel.textContent = timeState.paused ? pausedText : speedText;
+  paceLabel.toggleAttribute("data-recording", Boolean(timeState.recording));
   paceLabel.className = timeState.paused ? "still" : "";
   pauseButton.textContent = timeState.paused ? "Resume world" : "Pause world";
   pauseButton.className = timeState.paused ? "main" : "";

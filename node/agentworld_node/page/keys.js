@@ -35,7 +35,7 @@ export async function makeKey() {
  */
 export async function readKey(pem) {
   const throwInvalid = () => {
-    throw new Error("this is no file of a private Ed25519 key; `agentworld keys generate` makes one");
+    throw new Error("the file is not an Ed25519 private key; create a key with `agentworld keys generate`");
   };
   const subtle = await requireEd25519();
   const importKey = (pkcs8, extractable) => subtle.importKey("pkcs8", pkcs8, ALGORITHM, extractable, ["sign"]);

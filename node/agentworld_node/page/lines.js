@@ -43,10 +43,10 @@ function sampleHeights({ key, prefix, agent }) {
 
 /** Show the chart of a line in the details panel. Points appear as they are loaded. */
 export function showLine(line) {
-  const statButtons = (line.statistic ? ["sum", "median", "least", "most"] : []).map((statistic) =>
+  const statButtons = (line.statistic ? ["sum", "median", "min", "max"] : []).map((statistic) =>
     el("button", { textContent: statistic, onclick: () => Object.assign(line, { statistic }) && draw() }));
   const [chart, status] = [el("div", { className: "chart" }), el("p", { className: "soft" })];
-  const { key, path, name, agent = "all" } = line;
+  const { key, path, name, agent = "all agents" } = line;
   const title = key ? [...key.split("/").slice(1), ...path].join(" ") : `${name} of ${agent}`;
   currentChart = { line, title, statButtons, chart, status, values: new Map(), isLoading: false, failure: "" };
   showDetails(title, el("div", { className: "pair" }, ...statButtons), chart, status);
@@ -62,7 +62,7 @@ async function loadSamples(state) {
       state.values.set(height, valueIn(await fetchPartialScene(height, prefixesOf(state.line)), state.line));
     } catch (error) {
       state.values.set(height, undefined); // a node may have pruned early blocks and still have the later ones
-      state.failure = ` Block ${formatNumber(height)} is missing: ${error.message}.`;
+      state.failure = ` Failed to load block ${formatNumber(height)}: ${error.message}.`;
     }
   state.isLoading = false;
 }
@@ -84,5 +84,5 @@ onDraw((scene) => {
   if (points.length) drawLine(chart, points, title, view.past && scene.height);
   const span = points.length ? `Blocks ${formatNumber(points[0][0])} to ${formatNumber(points.at(-1)[0])}.` : "";
   const isLoading = heights.filter((height) => !values.has(height)).length > 1;
-  status.textContent = `${span}${isLoading ? " Reading the past …" : ""}${currentChart.failure}`;
+  status.textContent = `${span}${isLoading ? " Loading history…" : ""}${currentChart.failure}`;
 });

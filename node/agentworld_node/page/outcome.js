@@ -13,14 +13,14 @@ import { formatNumber, formatValue, isNumberPair, Scene } from "./world.js";
 
 const FORMAT = "agent-world moment 1";
 const MAX_FILE_BYTES = 256 * 2 ** 20;
-const STATISTICS = ["sum", "median", "least", "most"];
+const STATISTICS = ["sum", "median", "min", "max"];
 
 /** Show the statistics of each census column that differs between two scenes. `names` are the scenes' labels. */
 export function showOutcome(scenes, names) {
   const columnsByScene = scenes.map((scene) => {
     const columns = buildCensus(scene).columns.filter(({ stats }) => stats);
     return new Map(
-      [{ id: "", name: "people", stats: { sum: scene.agents.size } }, ...columns].map((column) => [column.id, column]),
+      [{ id: "", name: "agents", stats: { sum: scene.agents.size } }, ...columns].map((column) => [column.id, column]),
     );
   });
   const headerCell = (textContent, scope = "row") => el("th", { textContent, scope });
@@ -46,12 +46,13 @@ export function showOutcome(scenes, names) {
 
 /** Load a scene from a saved file. Throws if the file is too large, has another format, or is damaged. */
 async function loadScene(file) {
-  if (file.size > MAX_FILE_BYTES) throw new Error("it is too large");
+  if (file.size > MAX_FILE_BYTES) throw new Error("the file is too large");
   const { format, world, height, time, ...state } = fromJson(await file.text());
-  if (format !== FORMAT || !world?.trim() || !Number.isInteger(height)) throw new Error("it has another format");
+  if (format !== FORMAT || !world?.trim() || !Number.isInteger(height))
+    throw new Error("the file has an unknown format");
   const scene = Object.assign(new Scene(height, state.entries, state), { world, time: Number(time) || 0 });
   const isValid = [...scene.agents.values()].every(isNumberPair) && [...scene.modules.values()].every(unhex);
-  if (!isValid || ![...scene.objects.values()].every(({ owner }) => owner)) throw new Error("it is damaged");
+  if (!isValid || ![...scene.objects.values()].every(({ owner }) => owner)) throw new Error("the file is corrupt");
   return scene;
 }
 
@@ -62,7 +63,7 @@ $("save").onclick = async () => {
     const plain = entries.map(({ key, value }) => ({ key, value }));
     download(`${world}-${height}.json`, toJson({ format: FORMAT, world, time, ...state, entries: plain }));
   } catch (error) {
-    notify(`Block ${formatNumber(height)} cannot be saved: ${error.message}`);
+    notify(`Failed to save the state at block ${formatNumber(height)}: ${error.message}`);
   }
 };
 
@@ -71,8 +72,8 @@ $("moment").oninput = async ({ target }) => {
   const [file] = target.files;
   if (!file) return;
   const showError = ({ name, message }) =>
-    notify(`${file.name} is no saved world: ${name === "Error" ? message : "it cannot be read as one"}. ` +
-      "Make one on the page of the other world, by Compare and Save.", "file");
+    notify(`Failed to load ${file.name}: ${name === "Error" ? message : "it is not a valid state file"}. ` +
+      "To create a state file, open the web UI of the other world and click Compare, then Save state.", "file");
   await loadScene(file).then((scene) => (notify("", "file"), compareWith(scene)), showError);
   target.value = "";
 };

@@ -56,14 +56,14 @@ export function showEvents(scene, selection, select, isLive) {
   let subtitle = "";
   if (newRowCount < 0) subtitle = "many new"; // the top row is not among the newest rows any more
   else if (newRowCount > 0) subtitle = `${newRowCount} new`;
-  else if (selection.agent) subtitle = `of ${selection.agent}`;
+  else if (selection.agent) subtitle = `for ${selection.agent}`;
   $("events-title").replaceChildren("Events ", el("span", { textContent: subtitle }));
   Object.assign(list, { renderKey, selection, renderedAt: performance.now() });
   let items = rows;
   if (isFrozen) items = [...list.children].map((item) => item.key);
   else if (!rows.length) items = [PLACEHOLDER_ROW];
   syncChildren(list, items, (row) => row, (row) => {
-    if (row === PLACEHOLDER_ROW) return el("li", { className: "message" }, "Nothing like this in these blocks.");
+    if (row === PLACEHOLDER_ROW) return el("li", { className: "message" }, "No matching events in the loaded blocks.");
     const [summary, ...consequences] = describeRow(row);
     const line = el("span", {}, summary, ...consequences.map((phrase) => el("em", {}, ` → ${phrase}`)));
     if (row.refused) line.className = "bad";
@@ -90,7 +90,7 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   );
   const times =
     oldScene.time && !oldScene.world ? ` · ${formatTimestamp(oldScene.time)} to ${formatTimestamp(newScene.time)}` : "";
-  const count = `${formatNumber(changes.length)}${rowChanges.hasMore ? " and more" : ""}`;
+  const count = `${formatNumber(changes.length)}${rowChanges.hasMore ? "+" : ""}`;
   const span = oldScene.world
     ? `, ${block(oldScene)}, to ${worldName}, ${block(newScene)}`
     : ` to ${formatNumber(newScene.height)}`;
@@ -101,17 +101,17 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
     const [from, to] = [before, after].map((value) => (value === undefined ? null : formatValue(value)));
     const delta = isNumber(before) && isNumber(after) ? BigInt(after) - BigInt(before) : null;
     let change = `${from} → ${to}`;
-    if (from === null) change = `new: ${to}`;
-    else if (to === null) change = `gone: ${from}`;
-    const line = el("span", {}, `${path.join(" ")} `, el("em", {}, change));
+    if (from === null) change = `added: ${to}`;
+    else if (to === null) change = `removed: ${from}`;
+    const line = el("span", { className: from === null ? "added" : "" }, `${path.join(" ")} `, el("em", {}, change));
     if (delta !== null) line.append(el("em", {}, ` (${delta > 0 ? "+" : ""}${formatNumber(delta)})`));
     const onclick = () => select(entry ? { entry } : { [kind]: id });
     return el("li", {}, el("button", { onclick }, el("i", {}, kind), el("b", {}, id), line));
   });
   const omitted = changes.length - lines.length;
   let footer = "";
-  if (!changes.length) footer = "Nothing differs.";
-  else if (omitted) footer = `and ${formatNumber(omitted)} more; search for them`;
+  if (!changes.length) footer = "No differences.";
+  else if (omitted) footer = `${formatNumber(omitted)} more not shown. Use the search field to narrow the list.`;
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
@@ -139,7 +139,7 @@ export function showModules(scene, select) {
       seriesSelect.replaceChildren(...names.map((name) => el("option", { textContent: name })));
       if (preferred) seriesSelect.value = preferred;
     }
-    seriesSelect.ariaLabel = `Line of ${id}`;
+    seriesSelect.ariaLabel = `Value to chart for ${id}`;
     seriesSelect.onchange = () => showModules(scene, select);
     seriesSelect.hidden = chart.hidden = !lines.size;
     if (lines.size) drawLine(chart, lines.get(seriesSelect.value), seriesSelect.value);
@@ -156,7 +156,7 @@ export function showModules(scene, select) {
       : [];
     parts.push(...Object.entries(rowCounts ?? {}).map(([name, count]) => tableHeading(name, count)));
     state.replaceChildren(
-      ...(parts.length ? parts : [el("p", { className: "soft", textContent: "keeps nothing yet" })]),
+      ...(parts.length ? parts : [el("p", { className: "soft", textContent: "No state yet" })]),
     );
   });
 }

@@ -22,7 +22,7 @@ function* forEachInSlices(items, callback) {
 
 /** Return every collection of a scene that may be keyed by agent id, as [name, state key prefix, Map]. */
 function columnSources({ tableRows, modules, resources }) {
-  const sources = [["has", "resource/", resources]];
+  const sources = [["resources", "resource/", resources]];
   for (const [name, rows] of tableRows) if (rows && !name.endsWith("/map")) sources.push([name, `row/${name}/`, rows]);
   for (const [module, encoded] of modules) {
     const state = decodeModuleState(encoded);
@@ -81,7 +81,7 @@ function ascending(a, b) {
   return a > b ? 1 : 0;
 }
 
-/** Return {sum, median, least, most} of the numbers among `values`, or undefined if there are none. */
+/** Return {sum, median, min, max} of the numbers among `values`, or undefined if there are none. */
 function computeStats(values) {
   const numbers = values.filter(isNumber);
   if (!numbers.length) return undefined;
@@ -89,7 +89,7 @@ function computeStats(values) {
   const isSmall = numbers.every((value) => value < 2 ** 36 && value > -(2 ** 36));
   const sorted = isSmall ? new Float64Array(numbers).sort() : numbers.map(BigInt).sort(ascending);
   const sum = sorted.reduce((a, b) => a + b);
-  return { sum, median: sorted[sorted.length >> 1], least: sorted[0], most: sorted.at(-1) };
+  return { sum, median: sorted[sorted.length >> 1], min: sorted[0], max: sorted.at(-1) };
 }
 
 /**
@@ -134,7 +134,7 @@ function* censusSteps(scene) {
     const column = { id: name.replace("/", " "), name: name.split("/").at(-1), prefix, depth: 0 };
     if (rows.size) yield* forEachInSlices(names, (id, index) => rows.has(id) && addValue(column, index, rows.get(id)));
   }
-  columns.push({ id: "near", name: "near", prefix: "agent/", depth: 3, values: yield* countNeighbors(positions) });
+  columns.push({ id: "near", name: "nearby", prefix: "agent/", depth: 3, values: yield* countNeighbors(positions) });
   for (const column of columns) yield (column.stats = computeStats(column.values));
   const numericFirst = ({ stats }) => (stats ? 0 : 1);
   columns.sort((a, b) => numericFirst(a) - numericFirst(b) || a.depth - b.depth || ascending(a.id, b.id));

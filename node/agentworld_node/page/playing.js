@@ -16,7 +16,7 @@ export const setMap = (worldMap) => (map = worldMap);
 
 const unreadCount = ({ mail = [], read }) => mail.filter(({ key }) => key > read).length;
 const withUnreadCount = (text, count) => (count ? `${text} · ${count} new` : text);
-const personSelect = el("select", { id: "who", ariaLabel: "Who acts" });
+const personSelect = el("select", { id: "who", ariaLabel: "Active agent" });
 const mailList = el("ul", { id: "mail", ariaLabel: "Messages" });
 let reopen = () => {}; // rebuilds the acting panel
 
@@ -32,11 +32,12 @@ export function showActing(select) {
     .flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"))
     .map(({ payload }) => payload);
   const recipient = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
-  const addButton = el("button", { onclick: () => reopen({ joining: true }) }, "Add a person");
-  const leaveButton = el("button", { onclick: leave, hidden: !description.actions["agent.leave"] }, "Leave");
+  const addButton = el("button", { id: "add-agent", onclick: () => reopen({ joining: true }) }, "Add agent");
+  const canLeave = Boolean(description.actions["agent.leave"]);
+  const leaveButton = el("button", { id: "leave", onclick: leave, hidden: !canLeave }, "Leave");
   personSelect.onchange = () => reopen(me.switchTo(me.people.find(({ id }) => id === personSelect.value)));
   const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
-  const hint = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
+  const hint = el("p", { className: "soft" }, "To move, click or tap the map, or focus it and use the arrow keys.");
   const focused = document.activeElement;
   showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions), hint);
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
@@ -44,8 +45,8 @@ export function showActing(select) {
 }
 
 async function leave() {
-  if (!(await confirmAction(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave")))
-    return;
+  const question = `Leave this world as ${view.me.id}? Everything that ${view.me.id} owns here may be lost.`;
+  if (!(await confirmAction(question, "Leave"))) return;
   await view.me.act("agent.leave", {}).then(refreshPeople).catch((error) => notify(error.message));
 }
 
@@ -67,20 +68,20 @@ function renderMessage({ value: { from, body } }) {
     Object.assign(elements.body, { value: "" }).focus();
   };
   const text = el("p", {}, el("b", {}, from), " ", formatValue(body));
-  return el("li", {}, text, el("button", { className: "plain mark", onclick: reply }, "Answer"));
+  return el("li", {}, text, el("button", { className: "plain mark", onclick: reply }, "Reply"));
 }
 
 async function readMail(person) {
   if (!person) return;
   await view.me.readMail(person).then(scheduleDraw, (error) => {
     // Other errors are ignored, because the header already reports an unreachable gateway.
-    if (error instanceof ActionNotTaken) notify(`Old messages cannot be removed: ${error.message}`);
+    if (error instanceof ActionNotTaken) notify(`Failed to delete old messages: ${error.message}`);
   });
 }
 
 export async function walk(to) {
   const report = (text) => notify(text, "walk");
-  if (view.past) return report("This is the past. Go back to live to walk.");
+  if (view.past) return report("You are viewing history. Click Back to live to move.");
   await view.me.act("agent.move", { to }).then(() => report(""), (error) => report(error.message));
 }
 

@@ -78,7 +78,7 @@ const isUnique = (list) => new Set(list).size === list.length;
 function parseMessage(name, list) {
   const [number, ...fields] = MESSAGE_FIELDS[name];
   const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
-  check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `is no ${name}`);
+  check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `the data is not a valid ${name}`);
   const message = { encoded: list };
   fields.forEach((field, index) => {
     const [key, type] = field.split(/[:?]/);
@@ -93,7 +93,7 @@ function parseMessage(name, list) {
 /** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
 export function decodeMessage(name, bytes) {
   const list = decode(bytes);
-  check(hex(encode(list)) === hex(bytes), `is no ${name}: there is a shorter encoding`);
+  check(hex(encode(list)) === hex(bytes), `the data is not a valid ${name}: its encoding is not canonical`);
   return parseMessage(name, list);
 }
 
@@ -123,22 +123,23 @@ export const directoryHash = (directory) => contentId(encode(unsignedDirectory(d
  * have signed it as well.
  */
 export async function checkNextDirectory(previous, next) {
-  check(next.world_id === previous.world_id, "the directory is of another world");
-  check(next.epoch === previous.epoch + 1, `the directory after epoch ${previous.epoch} has the epoch ${next.epoch}`);
-  check(next.previous_hash === directoryHash(previous), "the directory follows another one");
+  check(next.world_id === previous.world_id, "the membership directory belongs to a different world");
+  check(next.epoch === previous.epoch + 1, `expected directory epoch ${previous.epoch + 1}, got ${next.epoch}`);
+  check(next.previous_hash === directoryHash(previous), "the membership directory has the wrong previous hash");
   checkDirectoryStructure(next);
   const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
   check(
     previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
-    "a revocation was undone",
+    "the membership directory omits an earlier revocation",
   );
   const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
   const signers = next.signatures.map((entry) => entry.key_id);
-  check(isUnique(signers), "a key has signed the directory twice");
+  check(isUnique(signers), "the membership directory is signed twice by the same key");
   const bytes = signedBytes("directory", next.world_id, unsignedDirectory(next));
   for (const { key_id: id, signature } of next.signatures) {
-    check(keys.has(id), "a stranger has signed the directory");
-    check(await verifySignature(keys.get(id).public_key, signature, bytes), "a signature of the directory is wrong");
+    check(keys.has(id), "the membership directory is signed by an unknown key");
+    const isValid = await verifySignature(keys.get(id).public_key, signature, bytes);
+    check(isValid, "the membership directory has an invalid signature");
   }
   const revoked = ({ revoked }, { key_id: id }) => revoked.some((entry) => entry.key_id === id);
   for (const directory of [previous, next]) {
@@ -146,7 +147,7 @@ export async function checkNextDirectory(previous, next) {
     const meetsThreshold = validSigners.length >= directory.governance_threshold;
     check(
       meetsThreshold || (directory === next && !governanceChanged(previous, next)),
-      "too few have signed the directory",
+      "the membership directory does not have enough governance signatures",
     );
   }
 }
@@ -165,22 +166,25 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   const revokedIds = revoked.map((entry) => entry.key_id);
   const peers = members.map((member) => member.peer_id).filter(Boolean);
   const totalWeight = members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
-  check(["Byzantine", "Crash"].includes(directory.fault_model), "the directory has an unknown fault model");
-  check(directory.activation_delay >= 0 && directory.activation_delay <= 1024, "the directory has a wrong delay");
+  check(["Byzantine", "Crash"].includes(directory.fault_model), "the membership directory has an unknown fault model");
+  check(
+    directory.activation_delay >= 0 && directory.activation_delay <= 1024,
+    "the membership directory has an invalid activation delay",
+  );
   const { expires_at_ms: expires, governance_threshold: threshold } = directory;
-  check(expires === null || expires > directory.issued_at_ms, "the directory expires before it was issued");
+  check(expires === null || expires > directory.issued_at_ms, "the membership directory expires before it was issued");
   check(
     members.length && members.every((member) => member.weight >= 1 && member.keys.length),
-    "the directory lacks members",
+    "the membership directory has no members, or a member without weight or keys",
   );
-  check(totalWeight < 1n << 63n, "the weights are too large");
-  check(threshold >= 1 && threshold <= governance.length, "the directory has a wrong threshold");
+  check(totalWeight < 1n << 63n, "the total voting weight is too large");
+  check(threshold >= 1 && threshold <= governance.length, "the membership directory has an invalid threshold");
   const keyIdLists = [keys, governance].map((list) => list.map((key) => key.key_id));
   for (const list of [members.map((member) => member.member_id), peers, ...keyIdLists])
-    check(isUnique(list), "the directory has something twice");
+    check(isUnique(list), "the membership directory has a duplicate member, peer or key");
   check(isUnique(revokedIds) && isEqual(revokedIds, [...revokedIds].sort()), "the revoked keys are not in order");
   for (const { key_id: id, public_key: key } of [...keys, ...governance]) {
-    check(key.length === 32 && contentId(key).startsWith(id) && id.length === 32, "a key has another id");
+    check(key.length === 32 && contentId(key).startsWith(id) && id.length === 32, "a key ID does not match its key");
     check(!revokedIds.includes(id), "a revoked key is in use");
   }
 }
@@ -188,29 +192,29 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
 /** Throw unless the certificate has valid votes for exactly this block from a quorum of the directory's members. */
 export async function checkBlock({ block, certificate }, directory) {
   const hash = contentId(encode(block.encoded));
-  check(block.world_id === directory.world_id, "the block is of another world");
-  check(certificate.world_id === block.world_id, "the votes are of another world");
-  check(block.directory_epoch === directory.epoch, "the block names another epoch");
-  check(block.directory_hash === directoryHash(directory), "the block names another directory");
-  check(certificate.directory_epoch === directory.epoch, "the votes are of another epoch");
-  check(certificate.height === block.height && certificate.block_hash === hash, "the votes are for another block");
+  check(block.world_id === directory.world_id, "the block belongs to a different world");
+  check(certificate.world_id === block.world_id, "the votes belong to a different world");
+  check(block.directory_epoch === directory.epoch, "the block references a different directory epoch");
+  check(block.directory_hash === directoryHash(directory), "the block references a different membership directory");
+  check(certificate.directory_epoch === directory.epoch, "the votes belong to a different directory epoch");
+  check(certificate.height === block.height && certificate.block_hash === hash, "the votes are for a different block");
   const roundsAfterBlock = certificate.term - block.term || certificate.attempt - block.attempt;
   check(roundsAfterBlock >= 0, "the votes are older than the block");
   const notYetVoted = new Map(directory.members.map((member) => [member.member_id, member]));
   let weight = 0n;
   for (const { validator_id: id, key_id: keyId, signature } of certificate.votes) {
     const key = notYetVoted.get(id)?.keys.find((candidate) => candidate.key_id === keyId);
-    check(key, `${id} has voted before, or has no such key`);
+    check(key, `${id} voted twice or with an unknown key`);
     const { world_id: world, height, term, attempt, directory_epoch: epoch } = certificate;
     const vote = [22, world, height, term, attempt, PRECOMMIT, hash, epoch, id, keyId, new Uint8Array()];
     const bytes = signedBytes("vote", world, vote);
-    check(await verifySignature(key.public_key, signature, bytes), `the vote of ${id} is wrong`);
+    check(await verifySignature(key.public_key, signature, bytes), `the vote of ${id} has an invalid signature`);
     weight += BigInt(notYetVoted.get(id).weight);
     notYetVoted.delete(id);
   }
   const totalWeight = directory.members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
   const isQuorum = directory.fault_model === "Crash" ? 2n * weight > totalWeight : 3n * weight > 2n * totalWeight;
-  check(isQuorum, "the votes are no quorum");
+  check(isQuorum, "the votes do not form a quorum");
 }
 
 // State proofs. A proof is the list of tree nodes on the path from the state root to a key.
@@ -232,10 +236,10 @@ export function verifyStateProof(root, key, nodes) {
   let expectedHash = root;
   let value = null;
   for (const bytes of nodes) {
-    check(expectedHash !== null && contentId(bytes) === expectedHash, "the path does not lead from the state root");
+    check(expectedHash !== null && contentId(bytes) === expectedHash, "the proof does not match the state root");
     [expectedHash, value] = followNode(bytes, key);
   }
-  check(expectedHash === null, "the path ends too early");
+  check(expectedHash === null, "the Merkle proof is incomplete");
   return value;
 }
 

@@ -72,7 +72,7 @@ export function showPeople(scene, selection, select) {
       scrollBox.scrollTop = 0;
       showPeople(scene, selection, select);
     };
-    const title = `Sort by ${id === "near" ? `how many others are at most ${NEIGHBOR_DISTANCE} away` : id}`;
+    const title = `Sort by ${id === "near" ? `the number of agents within distance ${NEIGHBOR_DISTANCE}` : id}`;
     const direction = order.isDescending ? "descending" : "ascending";
     const sorted = order.by === id ? direction : null;
     return { id, text: name, title, click, sorted, isNumber: Boolean(stats) };
@@ -80,7 +80,7 @@ export function showPeople(scene, selection, select) {
 
   const numberCell = ({ id, name, prefix }, value, subject) => {
     const click = () => select({ line: { column: id, name, prefix, ...subject } });
-    return { id, text: formatNumber(value), title: "Show as a line", click, isNumber: true };
+    return { id, text: formatNumber(value), title: "Show chart", click, isNumber: true };
   };
   syncChildren(list, indexes, (index) => names[index], () => el("li", { role: "row" }), (row, index) => {
     const agent = names[index];

@@ -14,7 +14,7 @@ const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
 export function stateTables(state, maxRows, key, onShowAll) {
   const line = (...path) => ({ key, path });
   if (isInlineValue(state)) return [el("p", {}, cellContent(state, line()))];
-  const title = (name) => (Array.isArray(state) ? `Part ${Number(name) + 1}` : name);
+  const title = (name) => (Array.isArray(state) ? `Item ${Number(name) + 1}` : name);
   const parts = Object.entries(state);
   const inlineRows = parts
     .filter(([, value]) => isInlineValue(value))
@@ -40,7 +40,7 @@ export const tableHeading = (name, count) =>
 function cellContent(value, line) {
   if (!isNumber(value)) return formatValue(value);
   return line
-    ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show as a line", line })
+    ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show chart", line })
     : value;
 }
 
@@ -80,6 +80,6 @@ export function changeTable(changes) {
   const side = (value, missing) => tableCell(value === undefined ? missing : cellContent(value));
   const name = (path) => el("th", { scope: "row", textContent: path.join(" ") });
   const line = ([path, before, after]) =>
-    el("tr", {}, name(path), side(before, "new"), tableCell("→"), side(after, "gone"));
+    el("tr", {}, name(path), side(before, "(none)"), tableCell("→"), side(after, "(removed)"));
   return el("table", { className: "changes" }, ...changes.map(line));
 }

@@ -39,19 +39,20 @@ async function loadForSlider(slider, height) {
   const controller = (pendingLoads[slider] = new AbortController());
   await new Promise((resolve) => setTimeout(resolve, 120)); // debounce while the slider is being dragged
   if (controller.signal.aborted) return null;
-  const notice = `The state of block ${formatNumber(height)} is computed from the blocks before it …`;
-  const slowTimer = setTimeout(() => notify(notice, controller), SLOW_NOTICE_DELAY_MS);
+  const notice = `Reconstructing the state at block ${formatNumber(height)} from earlier blocks…`;
+  const noticeTopic = { topic: "loading" };
+  const slowTimer = setTimeout(() => notify(notice, noticeTopic), SLOW_NOTICE_DELAY_MS);
   try {
     const scene = await fetchScene(height, controller.signal);
     if (controller.signal.aborted) return null;
     notify("", "past");
     return scene;
   } catch (error) {
-    if (!controller.signal.aborted) notify(`Block ${formatNumber(height)} cannot be shown: ${error.message}`, "past");
+    if (!controller.signal.aborted) notify(`Failed to load block ${formatNumber(height)}: ${error.message}`, "past");
     return null;
   } finally {
     clearTimeout(slowTimer);
-    notify("", controller);
+    notify("", noticeTopic);
     if (pendingLoads[slider] === controller) pendingLoads[slider] = null;
   }
 }
@@ -78,7 +79,7 @@ export function loadHistory(scene) {
   const controller = new AbortController();
   if (scene === view.past) pastHistoryLoad = controller;
   const { signal } = controller;
-  const showError = (error) => signal.aborted || notify(`What happened before is not there: ${error.message}`);
+  const showError = (error) => signal.aborted || notify(`Failed to load earlier events: ${error.message}`);
   backfillHistory(scene, signal).then(scheduleDraw, showError);
 }
 

@@ -26,12 +26,14 @@ const notices = new Map();
 /**
  * Show a notice, replacing the previous one of its topic. An empty text removes it.
  *
- * Notices of other topics stay, because the user may not have read them yet.
+ * Notices of other topics stay, because the user may not have read them yet. A topic is a string, or an object with a
+ * `topic` name if several notices of that name can be shown together. Tests read the names from `data-topics`.
  */
 export function notify(text, topic = "") {
   if (text) notices.set(topic, text);
   else notices.delete(topic);
   $("notice").textContent = [...notices.values()].join("\n");
+  $("notice").dataset.topics = [...notices.keys()].map((key) => key.topic ?? key).join(" ");
   $("notice").hidden = !notices.size;
 }
 

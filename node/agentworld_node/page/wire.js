@@ -32,7 +32,7 @@ function writeHead(out, major, number) {
   }
   // The codes 24 to 27 announce an argument of 1, 2, 4 or 8 bytes.
   const power = [8n, 16n, 32n, 64n].findIndex((bits) => argument >> bits === 0n);
-  if (power === -1) throw new RangeError(`${argument} has more than 64 bits`);
+  if (power === -1) throw new RangeError(`${argument} does not fit in 64 bits`);
   out.push((major << 5) | (24 + power));
   for (let shift = 8 * 2 ** power - 8; shift >= 0; shift -= 8) out.push(Number((argument >> BigInt(shift)) & 255n));
 }
@@ -50,7 +50,7 @@ function writeValue(out, value) {
     if (value < 0) writeHead(out, 1, -1n - BigInt(value));
     else writeHead(out, 0, value);
   } else if (typeof value === "string") {
-    if (value.isWellFormed?.() === false) throw new TypeError("text has half a character");
+    if (value.isWellFormed?.() === false) throw new TypeError("the string contains a lone surrogate");
     writeBytes(out, 3, utf8.encode(value));
   } else if (value instanceof Uint8Array) writeBytes(out, 2, value);
   else if (Array.isArray(value)) {
@@ -65,7 +65,7 @@ function writeValue(out, value) {
       writeValue(out, key);
       writeValue(out, value[key]);
     }
-  } else throw new TypeError("only whole numbers, text, true, false, null, lists and objects can be sent");
+  } else throw new TypeError("only integers, strings, booleans, null, arrays and objects can be encoded");
 }
 
 /**
@@ -78,7 +78,7 @@ function writeValue(out, value) {
 export function decode(bytes) {
   let offset = 0;
   const readBytes = (length) => {
-    if (offset + length > bytes.length) throw new RangeError("ends too early");
+    if (offset + length > bytes.length) throw new RangeError("unexpected end of CBOR data");
     return bytes.subarray(offset, (offset += length));
   };
   const readValue = () => {
@@ -86,10 +86,10 @@ export function decode(bytes) {
     const major = initialByte >> 5;
     let argument = initialByte & 31;
     if (major === 7) {
-      if (!(argument >= 20 && argument <= 22)) throw new TypeError("is no value of a world");
+      if (!(argument >= 20 && argument <= 22)) throw new TypeError("unsupported CBOR value");
       return [false, true, null][argument - 20];
     }
-    if (argument > 27) throw new TypeError("has no length");
+    if (argument > 27) throw new TypeError("CBOR values of indefinite length are not supported");
     if (argument > 23) {
       const wide = readBytes(2 ** (argument - 24)).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
       argument = wide <= Number.MAX_SAFE_INTEGER ? Number(wide) : wide;
@@ -101,12 +101,12 @@ export function decode(bytes) {
         : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
-    if (major === 6 || argument > bytes.length) throw new TypeError("is no value of a world");
+    if (major === 6 || argument > bytes.length) throw new TypeError("unsupported CBOR value");
     if (major === 4) return Array.from({ length: argument }, readValue);
     return Object.fromEntries(Array.from({ length: argument }, () => [readValue(), readValue()]));
   };
   const value = readValue();
-  if (offset < bytes.length) throw new RangeError("goes on behind its end");
+  if (offset < bytes.length) throw new RangeError("trailing bytes after the CBOR value");
   return value;
 }
 
@@ -219,10 +219,10 @@ export const requireEd25519 = () => (ed25519Probe ??= probeEd25519());
 
 async function probeEd25519() {
   const subtle = globalThis.crypto?.subtle;
-  if (!subtle) throw new CannotSign("browsers sign and check only on pages from https:// and from this machine");
+  if (!subtle) throw new CannotSign("signing and verification require a page served over https:// or from localhost");
   await subtle.generateKey("Ed25519", false, ["sign", "verify"]).catch(() => {
-    const reason = "this browser is too old to sign and check (Ed25519)";
-    throw new CannotSign(`${reason}; Chrome and Edge can from 137 on, Firefox from 129, Safari from 17`);
+    const reason = "this browser does not support Ed25519 signatures";
+    throw new CannotSign(`${reason}; use Chrome or Edge 137, Firefox 129, Safari 17, or a later version`);
   });
   return subtle;
 }
