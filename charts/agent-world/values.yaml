@@ -1,136 +1,200 @@
-# Every value is described in README.md, and values.schema.json refuses what is not in it.
+# Default values of the agent-world chart. Helm rejects any value that is not in values.schema.json.
+# After you edit a comment that starts with "--", run hack/generate-resources to update the schema and
+# docs/reference/helm-values.md.
 
-# -- Replaces the chart's name in the names of objects.
+# -- Override the chart name in the names of the chart's resources.
 nameOverride: ""
-# -- Replaces the whole name of objects.
+# -- Override the full name of the chart's resources, which is otherwise derived from the release and chart names.
 fullnameOverride: ""
-# -- Labels for every object.
+# -- Labels to add to every resource that the chart creates.
 commonLabels: {}
 
-# Namespaces whose resources the operator looks after. Empty means all, with a ClusterRole. With names, the operator
-# gets a Role in each of them and no right outside; the namespaces must exist.
+# -- Namespaces in which the operator manages Worlds. If the list is empty, the operator watches all namespaces and gets
+# a ClusterRole. Otherwise it gets a Role in each listed namespace, and no permissions elsewhere. The namespaces must
+# exist when you install or upgrade the chart.
 watchNamespaces: []
 
+# -- The CustomResourceDefinitions (CRDs) of World, Validator and MembershipKey.
 crds:
-  # -- Install the three CustomResourceDefinitions and upgrade them with the chart.
+  # -- Install the CRDs, and upgrade them with `helm upgrade`. If false, run `kubectl apply -f crds/` yourself.
   enabled: true
-  # -- Keep them, and with them all worlds, when the release is uninstalled.
+  # -- Keep the CRDs on `helm uninstall`. If false, uninstalling deletes the CRDs, and with them every World.
   keep: true
 
-# Image of the operator. The digest wins over the tag; the tag is the chart's appVersion when empty.
+# -- The container image of the operator.
 image:
+  # -- Registry of the operator image. Defaults to `global.imageRegistry`.
   registry: ""
+  # -- Repository of the operator image, without the registry.
   repository: agent-world/operator
+  # -- Tag of the operator image. Defaults to the chart's `appVersion`.
   tag: ""
+  # -- Digest of the operator image (`sha256:…`). It takes precedence over the tag. Set it in production.
   digest: ""
+  # -- Pull policy of the operator image.
   pullPolicy: IfNotPresent
 
-# -- Secrets with registry credentials for the operator's own pod.
+# -- Secrets with the credentials of a private registry, for pulling the operator image. For the node image, set
+# `spec.image.pullSecrets` in each World.
 imagePullSecrets: []
 
+# -- The default container image of validators, gateways and observers. A World can override it in `spec.image`.
 node:
-  # Image of the pods that the operator makes for worlds; a World may name its own in spec.image.
   image:
+    # -- Registry of the node image. Defaults to `global.imageRegistry`.
     registry: ""
+    # -- Repository of the node image, without the registry.
     repository: agent-world/node
+    # -- Tag of the node image. Defaults to the chart's `appVersion`.
     tag: ""
+    # -- Digest of the node image (`sha256:…`). It takes precedence over the tag. Set it in production.
     digest: ""
+    # -- Pull policy of the node image.
     pullPolicy: IfNotPresent
 
 global:
-  # -- Registry for both images when they name none of their own.
+  # -- Registry of the operator and node images, unless `image.registry` or `node.image.registry` is set.
   imageRegistry: ""
 
+# -- The Deployment of the operator.
 operator:
-  # One works, the others stand by. Worlds go on without an operator, and one that was lost is replaced in about a
-  # minute: more than one is for those whose edits and revocations cannot wait that long.
+  # -- Number of operator pods. One is active and the others are on standby. Worlds keep running without an operator,
+  # and Kubernetes replaces a lost pod in about a minute. Set 2 for high availability if edits and key revocations
+  # cannot wait that long. See docs/operations/operator.md.
   replicas: 1
-  # -- One of debug, info, warning and error.
+  # -- Log level of the operator. Use `spec.logging.level` of a World for its nodes.
   logLevel: info
-  # -- More environment variables for the operator.
+  # -- Additional environment variables for the operator, as Kubernetes EnvVars. They override the chart's variables of
+  # the same name.
   extraEnv: []
-  # -- More arguments for the operator.
+  # -- Additional command-line arguments for the operator.
   extraArgs: []
+  # -- Additional labels for the operator's pods.
   podLabels: {}
+  # -- Additional annotations for the operator's pods.
   podAnnotations: {}
+  # -- Node selector of the operator's pods.
   nodeSelector: {}
+  # -- Tolerations of the operator's pods. Unless you override them, the chart adds tolerations that evict the pod from
+  # a not-ready or unreachable Kubernetes node after 5 seconds.
   tolerations: []
+  # -- Affinity and anti-affinity rules of the operator's pods.
   affinity: {}
+  # -- Name of the PriorityClass of the operator's pods.
   priorityClassName: ""
+  # -- Time that the operator gets to shut down gracefully, in seconds.
   terminationGracePeriodSeconds: 30
-  # The memory of the operator grows with the number of worlds, not with their height.
   resources:
     requests:
+      # -- CPU request of the operator's container.
       cpu: 100m
+      # -- Memory request of the operator's container.
       memory: 128Mi
     limits:
+      # -- CPU limit of the operator's container.
       cpu: "1"
+      # -- Memory limit of the operator's container. Memory usage grows with the number of Worlds, but not with their
+      # number of blocks.
       memory: 512Mi
-  # -- Size of the writable /tmp; the rest of the file system is read-only.
+  # -- Size limit of the writable `/tmp` volume. The rest of the file system is read-only.
   tmpSizeLimit: 64Mi
-  # Seconds; the startup probe gives the operator periodSeconds x failureThreshold to find its resources.
   startupProbe:
+    # -- Interval between startup probes, in seconds.
     periodSeconds: 2
+    # -- Number of failed startup probes after which the container is restarted. The operator has `periodSeconds` times
+    # `failureThreshold` seconds to start.
     failureThreshold: 60
   livenessProbe:
+    # -- Interval between liveness probes, in seconds.
     periodSeconds: 10
+    # -- Timeout of a liveness probe, in seconds.
     timeoutSeconds: 5
+    # -- Number of consecutive failed liveness probes after which the container is restarted.
     failureThreshold: 6
   readinessProbe:
+    # -- Interval between readiness probes, in seconds.
     periodSeconds: 5
+    # -- Timeout of a readiness probe, in seconds.
     timeoutSeconds: 5
+    # -- Number of consecutive failed readiness probes after which the pod is marked as not ready.
     failureThreshold: 3
 
+# -- The ServiceAccount of the operator.
 serviceAccount:
-  # -- Make the ServiceAccount; otherwise name an existing one.
+  # -- Create the ServiceAccount. If false, set `serviceAccount.name` to an existing ServiceAccount.
   create: true
+  # -- Name of the ServiceAccount. Defaults to the full name of the chart's resources.
   name: ""
+  # -- Annotations to add to the ServiceAccount.
   annotations: {}
 
+# -- The permissions of the operator and of users. See docs/operations/operator.md.
 rbac:
-  # -- Make the operator's roles and their bindings.
+  # -- Create the operator's roles and role bindings. If you create them yourself, also grant `watch` on Leases, because
+  # the operator grants that permission to the nodes.
   create: true
-  # -- Add our kinds to the cluster's own view, edit and admin roles.
+  # -- Add permissions for the custom resources to the built-in roles: `view` can read them, `edit` can also manage
+  # Worlds and Validators, and only `admin` can change MembershipKeys.
   aggregate: true
 
+# -- The NetworkPolicy of the operator, and settings for the policies that the operator creates for each World. They
+# take effect only if the cluster's network plugin enforces NetworkPolicies.
 networkPolicy:
-  # -- Restrict the operator's traffic to what it needs.
+  # -- Create a NetworkPolicy for the operator. It allows ingress to port 8080, and egress to DNS, the API server, object
+  # stores and the nodes of worlds.
   enabled: true
-  # Who may read port 8080 (probes and metrics): NetworkPolicyPeers; everybody inside the cluster when empty.
+  # -- Sources that may connect to the operator's port 8080 (probes and metrics), as NetworkPolicyPeers. If the list is
+  # empty, all sources may connect.
   ingressFrom: []
-  # Ports of the API server, as pods see it after the Service's translation; for the operator and for validators.
+  # -- Ports of the Kubernetes API server, which the operator and the validators may connect to. List the target ports,
+  # because policies apply after a Service has translated the address.
   apiServerPorts: [443, 6443]
-  # Where the API server is: NetworkPolicyPeers; anywhere when empty.
+  # -- Addresses of the Kubernetes API server, as NetworkPolicyPeers. If the list is empty, the operator may connect to
+  # any address on `networkPolicy.apiServerPorts`.
   apiServerTo: []
-  # Ports of object stores, as pods see them after a Service's translation: the operator reads what spec.restore names.
+  # -- Ports of the object stores from which the operator restores Worlds (`spec.restore`), and of any proxy that you
+  # set for them in `operator.extraEnv`. For a Service, list the target port. See docs/operations/backup-and-restore.md.
   objectStorePorts: [80, 443, 9000]
-  # Who may read the metrics of validators, besides the operator: NetworkPolicyPeers, such as Prometheus.
+  # -- Sources other than the operator that may scrape the validators' metrics, as NetworkPolicyPeers. Add Prometheus
+  # here if you enable `metrics.podMonitor`.
   nodeMetricsFrom: []
 
+# -- Integration with Prometheus and Grafana. See docs/operations/monitoring.md.
 metrics:
-  # -- Make a Service in front of /metrics.
+  # -- Create a Service for the operator's `/metrics` endpoint.
   enabled: true
   serviceMonitor:
-    # -- Make a ServiceMonitor; needs the Prometheus operator's resource definitions.
+    # -- Create a ServiceMonitor for the operator. Requires `metrics.enabled` and the Prometheus Operator.
     enabled: false
+    # -- Interval at which Prometheus scrapes the operator.
     interval: 30s
+    # -- Timeout for one scrape of the operator.
     scrapeTimeout: 10s
+    # -- Additional labels for the ServiceMonitor, such as the label by which Prometheus selects it.
     labels: {}
   podMonitor:
-    # -- Make a PodMonitor for the nodes of all worlds; validators also need networkPolicy.nodeMetricsFrom.
+    # -- Create a PodMonitor for the nodes of all worlds. Requires the Prometheus Operator. Prometheus can reach the
+    # validators only if you also add it to `networkPolicy.nodeMetricsFrom`.
     enabled: false
+    # -- Interval at which Prometheus scrapes the nodes.
     interval: 30s
+    # -- Timeout for one scrape of a node.
     scrapeTimeout: 10s
+    # -- Additional labels for the PodMonitor, such as the label by which Prometheus selects it.
     labels: {}
   prometheusRule:
-    # -- Make a PrometheusRule with the alerts of files/alerts.yaml.
+    # -- Create a PrometheusRule with the alerting rules in the chart's `files/alerts.yaml`. Requires the Prometheus
+    # Operator.
     enabled: false
+    # -- Additional labels for the PrometheusRule, such as the label by which Prometheus selects it.
     labels: {}
   dashboard:
-    # -- Make a ConfigMap with files/dashboard.json, which Grafana's sidecar finds by its label grafana_dashboard.
+    # -- Create a ConfigMap with the Grafana dashboard in the chart's `files/dashboard.json`. Grafana's sidecar finds it
+    # by the label `grafana_dashboard: "1"`.
     enabled: false
+    # -- Additional labels for the dashboard's ConfigMap.
     labels: {}
 
 test:
-  # -- Make the pod that `helm test` runs.
+  # -- Include the pod for `helm test`, which checks that the operator can reach the API server and find its CRDs.
   enabled: true

@@ -23,9 +23,10 @@ def check_recipient(value: str) -> str:
     is_well_formed = len(data) == 58 and value != data and not set(data) - set(_BECH32_ALPHABET)
     if not is_well_formed or not _has_valid_checksum(data):
         raise InvalidField(
-            "is not a public key of age",
+            "is not a valid age public key",
             value=value,
-            remedy="copy the line `Public key: age1…` that `age-keygen -o key.txt` prints, and keep key.txt elsewhere",
+            remedy="use the public key (age1…) that `age-keygen -o key.txt` prints, and store key.txt in a safe place"
+            " elsewhere",
         )
     return value
 
@@ -50,7 +51,7 @@ _recipient = text(
     62,
     check_recipient,
     pattern="^age1[0-9a-z]{58}$",
-    mismatch="is not an age recipient: use the public key that age-keygen prints, which begins with age1",
+    mismatch="is not an age recipient: use the public key that age-keygen prints, which starts with age1",
 )
 
 

@@ -40,7 +40,7 @@ def _value_violations(check: Check, value: Any, path: str, marks: tuple[Any, ...
     types = tuple(_TYPES[name] for name in allowed if name in _TYPES)
     if types and not isinstance(value, types):
         remedy = "put it in quotes" if str in types and isinstance(value, (int, float)) else None
-        yield InvalidField(f"must be {' or '.join(allowed)}", field=path, value=value, remedy=remedy)
+        yield InvalidField(f"must be of type {' or '.join(allowed)}", field=path, value=value, remedy=remedy)
         return
     if isinstance(value, str):
         for pattern, message in _required_patterns(check, marks).items():
@@ -64,7 +64,7 @@ def _required_patterns(check: Check, marks: tuple[Any, ...]) -> dict[str, str]:
     if check.format_rule:
         patterns[check.schema["pattern"]] = check.format_rule.message
     if check.schema.get("format") == "date-time":
-        patterns[_DATE_TIME_PATTERN] = "is no time such as 2026-01-31T12:00:00Z"
+        patterns[_DATE_TIME_PATTERN] = "is not a timestamp: use RFC 3339 format, such as 2026-01-31T12:00:00Z"
     for mark in marks:
         if isinstance(mark, Rule) and (matched := _CEL_MATCHES.fullmatch(mark.cel)):
             patterns[matched[1]] = mark.message

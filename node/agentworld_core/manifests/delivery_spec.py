@@ -61,7 +61,7 @@ class WebSink:
         text(2048, check_web_url),
         Rule(
             r"self.matches(r'^(?i:https?)://[^/@\s]+(/\S*)?$')",
-            "must be an http or https URL without credentials; put those in secretRef",
+            "must be an http or https URL without credentials; put the credentials in secretRef",
         ),
     ]
     #: Secret entry that holds the key for authenticating requests. If omitted, requests are not authenticated.
@@ -75,7 +75,7 @@ class SinkSpec:
     RULES: ClassVar = (
         Rule(
             "[has(self.log), has(self.event), has(self.webhook), has(self.alertmanager)].filter(x, x).size() == 1",
-            "a sink is exactly one of `log: {}`, `event: {}`, webhook and alertmanager",
+            "a sink must set exactly one of `log: {}`, `event: {}`, webhook and alertmanager",
         ),
     )
 
@@ -93,10 +93,10 @@ class SinkSpec:
     def __post_init__(self) -> None:
         kinds = [kind for kind, sink in vars(self).items() if sink is not None]
         if len(kinds) != 1:
-            problem = f"names {' and '.join(kinds)}" if kinds else "names no sink"
+            found = " and ".join(kinds) or "none"
             raise InvalidField(
-                f"{problem}, not one",
-                remedy="write `log: {}`, `event: {}`, `webhook: {url: …}` or `alertmanager: {url: …}`",
+                f"must set exactly one sink type, but sets {found}",
+                remedy="use `log: {}`, `event: {}`, `webhook: {url: …}` or `alertmanager: {url: …}`",
             )
 
 
@@ -142,7 +142,7 @@ class DeliverySpec:
                 "must not be shorter than backoff",
                 field="maxBackoff",
                 value=format_duration(self.max_backoff_ms),
-                remedy="raise maxBackoff or lower backoff; the defaults are 5m and 5s",
+                remedy="increase maxBackoff or decrease backoff; the defaults are 5m and 5s",
             )
 
     @property

@@ -314,7 +314,8 @@ def required(check: Check) -> Check:
 
     def parse_required(value: object) -> Any:
         if value is None or value == "":
-            raise InvalidField("is required", remedy=None if minimum is None else f"give {minimum} to {maximum}")
+            remedy = None if minimum is None else f"use a value from {minimum} to {maximum}"
+            raise InvalidField("is required", remedy=remedy)
         return check(value)
 
     return dataclasses.replace(check, parse=parse_required)
@@ -324,7 +325,10 @@ def _unknown_field_parser(known: Iterable[str]) -> Parser:
     """Return a parser for an unknown field. It always raises InvalidField, and lists the known fields in the remedy."""
 
     def reject(_value: object) -> None:
-        raise InvalidField("is not a field", remedy=f"remove it, or use one of: {', '.join(sorted(known)) or 'none'}")
+        names = ", ".join(sorted(known))
+        raise InvalidField(
+            "is not a known field", remedy=f"remove it, or use one of: {names}" if names else "remove it"
+        )
 
     return reject
 
@@ -352,7 +356,7 @@ def items(check: Check, limit: int = 256, *, unique_by: Sequence[str] = (), **sc
         for index, key in enumerate(keys):
             if key in keys[:index]:
                 raise InvalidField(
-                    "is there twice", field=f"[{index}].{unique_by[0]}", value=key[0], remedy="give it once"
+                    "must be unique", field=f"[{index}].{unique_by[0]}", value=key[0], remedy="remove the duplicate"
                 )
         return parsed
 
@@ -370,7 +374,7 @@ def unique_strings(check: Check, limit: int) -> Check:
     def parse(value: object) -> tuple[str, ...]:
         strings: tuple[str, ...] = list_check(value)
         if len(dict.fromkeys(strings)) != len(strings):
-            raise InvalidField("names something twice", value=value, remedy="remove the duplicate")
+            raise InvalidField("must not contain duplicates", value=value, remedy="remove the duplicate")
         return strings
 
     return dataclasses.replace(list_check, parse=parse)
@@ -406,9 +410,11 @@ def _string_map(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
 
     def parse_entry(name: object, value: object) -> object:
         if not isinstance(name, str) or not isinstance(value, str):
-            raise InvalidField("must be text", value=value, remedy=_quoting_remedy(value))
+            raise InvalidField("must be a string", value=value, remedy=_quoting_remedy(value))
         if name.startswith(reserved):
-            raise InvalidField("is a name that is ours", remedy=f"use names without {', '.join(reserved)}")
+            raise InvalidField(
+                "has a reserved prefix", remedy=f"use a name that does not start with {' or '.join(reserved)}"
+            )
         return value
 
     def parse(value: object) -> dict[str, Any]:
@@ -419,7 +425,7 @@ def _string_map(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
     schema: dict[str, Any] = {"type": "object", "maxProperties": 32}
     if reserved:
         rule = " && ".join(f"!k.startsWith('{prefix}')" for prefix in reserved)
-        message = f"{kind} of {' and '.join(reserved)} are set by the operator: choose another prefix"
+        message = f"{kind} that start with {' or '.join(reserved)} are reserved for the operator: use another prefix"
         schema["x-kubernetes-validations"] = [{"rule": f"self.all(k, {rule})", "message": message}]
     return Check(parse, schema, text(limit))
 
@@ -434,7 +440,7 @@ def text(limit: int = 4096, rule: Callable[[str], str] = str, *, mismatch: str =
     def parse(value: object) -> str:
         if not isinstance(value, str) or len(value) > limit:
             raise InvalidField(
-                f"must be text of at most {limit} characters", value=value, remedy=_quoting_remedy(value)
+                f"must be a string of at most {limit} characters", value=value, remedy=_quoting_remedy(value)
             )
         return rule(value) if value else value
 
@@ -451,7 +457,7 @@ identifier = text(
     rule=functools.partial(check_id, field=""),
     maxLength=63,
     pattern=f"^{ID_PATTERN}$",
-    mismatch="is not an id: use 1 to 63 lower-case letters, digits or '-', and begin and end with a letter or digit",
+    mismatch="is not an id: use 1 to 63 lower-case letters, digits or '-', and start and end with a letter or digit",
 )
 """Check for the id of a world, node or key resource: 1 to 63 lowercase letters, digits or inner hyphens."""
 
@@ -512,28 +518,32 @@ def check_web_url(value: str) -> str:
     """
     matched = _WEB_URL.fullmatch(value)
     if matched is None or not 0 < int(matched["port"] or 80) < 65_536:
-        raise InvalidField("is not a URL that can be used", remedy="write http://host:port/path or https://host/path")
+        raise InvalidField("is not a valid HTTP or HTTPS URL", remedy="use http://host:port/path or https://host/path")
     scheme, _, rest = value.partition("://")
     return f"{scheme.lower()}://{rest}"
 
 
 object_name = matching(
     "[a-z0-9]([-.a-z0-9]*[a-z0-9])?",
-    "is not the name of a Secret or a ConfigMap",
-    "use a-z 0-9 - .",
+    "is not a valid Secret or ConfigMap name",
+    "use lower-case letters, digits, '-' and '.'",
     pattern=None,
     minLength=1,
 )
 """Check for the name of a Secret or a ConfigMap."""
 
-entry_name = matching("[-._a-zA-Z0-9]+", "is not the name of an entry", "use a-z A-Z 0-9 - . _")
+entry_name = matching(
+    "[-._a-zA-Z0-9]+", "is not a valid Secret or ConfigMap key", "use letters, digits, '-', '.' and '_'"
+)
 """Check for a key in the data of a Secret or a ConfigMap."""
 
 
 def choice(*choices: str) -> Check:
     """Return a check for a string that must be one of ``choices``."""
     remedy = f"use {' or '.join(choices)}"
-    return matching("|".join(choices), "is not a choice", remedy, maxLength=32, pattern=None, enum=list(choices))
+    return matching(
+        "|".join(choices), "is not a supported value", remedy, maxLength=32, pattern=None, enum=list(choices)
+    )
 
 
 def integer(minimum: int, maximum: int) -> Check:
@@ -546,7 +556,7 @@ def integer(minimum: int, maximum: int) -> Check:
                 "must be an integer", value=value, remedy="write it without quotes" if is_quoted else None
             )
         if not minimum <= value <= maximum:
-            raise InvalidField("is out of range", value=value, remedy=f"use {minimum} to {maximum}")
+            raise InvalidField("is out of range", value=value, remedy=f"use a value from {minimum} to {maximum}")
         return value
 
     keywords = {"type": "integer", "format": "int32" if maximum < 2**31 else "int64"}
@@ -573,13 +583,13 @@ def duration(minimum: str, maximum: str, *, allow_zero: bool = False) -> Check:
     """
     rule = {
         "rule": f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')",
-        "message": f"must lie between {minimum} and {maximum}",
+        "message": f"must be between {minimum} and {maximum}",
     }
-    remedy = f"use {minimum} to {maximum}"
+    remedy = f"use a duration from {minimum} to {maximum}"
     if allow_zero:
         rule["rule"] = "duration(self) == duration('0s') || " + rule["rule"]
-        rule["message"] += ", or be 0s"
-        remedy += " or 0s"
+        rule["message"] += ", or 0s"
+        remedy += ", or 0s"
 
     def parse(value: object) -> int:
         milliseconds = parse_duration(value, field="")
@@ -617,7 +627,7 @@ quantity = Check(
 def _quoting_remedy(value: object) -> str | None:
     """Return the advice to quote a string that YAML parsed as a boolean or a number, or None for other values."""
     if isinstance(value, bool):
-        return "put it in quotes: YAML takes yes, no, on, off, y and n for true and false"
+        return "put it in quotes, because YAML reads yes, no, on, off, y and n as booleans"
     return "put it in quotes" if isinstance(value, int | float) else None
 
 
@@ -654,7 +664,7 @@ def parse_duration(text: object, *, field: str) -> int:
         # Other spellings are recognized only to suggest a correction. Accepting them here would allow manifests that
         # the CRD's pattern rejects on Kubernetes.
         guessed_ms = _guess_duration(text) if isinstance(text, str) else None
-        general_remedy = "use hours, minutes, seconds, milliseconds in this order, such as 1h, 1m30s, 1.5s or 500ms"
+        general_remedy = "use h, m, s or ms in this order, such as 1h, 1m30s, 1.5s or 500ms"
         remedy = f"write {format_duration(guessed_ms)}" if guessed_ms else general_remedy
         raise InvalidField("is not a duration", field=field, value=text, remedy=remedy)
     return sum(

@@ -44,7 +44,7 @@ _variable_name = text(
     128,
     minLength=1,
     pattern="^[A-Za-z_][A-Za-z0-9_]*$",
-    mismatch="is not a variable name: use letters, digits and '_', and do not begin with a digit",
+    mismatch="is not a variable name: use letters, digits and '_', and do not start with a digit",
 )
 LabelKey = Annotated[str, text(316, minLength=1)]
 ShortStrings = Annotated[tuple[str, ...], items(text(63), 32)]

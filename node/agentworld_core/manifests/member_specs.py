@@ -61,34 +61,38 @@ class ValidatorSpec(ValidatorTemplate):
     """The ``spec`` of a Validator, with defaults applied."""
 
     #: Name of the World that this Validator belongs to, in the same namespace. Immutable.
-    world: Annotated[str, identifier, Immutable("a Validator cannot move to another World", "make a new one there")]
+    world: Annotated[
+        str,
+        identifier,
+        Immutable("a Validator cannot be moved to another World", "create a new Validator in that World"),
+    ]
     #: Id of the validator in the membership directory and in its votes. Defaults to the name of this resource.
     #: Immutable.
     validator_id: Annotated[
         str,
         identifier,
         Immutable(
-            "validatorId cannot be changed: votes are signed with it",
-            "make another Validator instead",
+            "validatorId cannot be changed, because it is part of every signed vote",
+            "create a new Validator instead",
             ID_UNCHANGED_RULE,
         ),
     ] = ""
     weight: Annotated[int, integer(1, 1_000_000)] = 1  #: Voting weight of the validator.
     #: Roles of the node, which must include validator, executor or storage. With validator, the node executes blocks,
-    #: votes, and may become the sequencer; this role cannot be added or removed later. With executor, it executes
-    #: blocks even if it does not vote. With storage, it keeps all blocks instead of only those since its oldest
-    #: retained snapshot; a node that has only this role executes nothing. With gateway, it accepts actions even if it
-    #: does not vote. The other roles have no effect.
+    #: votes, and may become the leader; this role cannot be added or removed later. With executor, it executes blocks
+    #: even if it does not vote. With storage, it keeps all blocks instead of only those since its oldest retained
+    #: snapshot; a node that has only this role executes nothing. With gateway, it accepts actions even if it does not
+    #: vote. The other roles have no effect.
     roles: Annotated[
         tuple[str, ...],
         unique_strings(choice(*VALIDATOR_ROLES), 8),
         Rule(
             "self.exists(r, r == 'validator' || r == 'executor' || r == 'storage')",
-            "a Validator has the role validator, executor or storage; observers and gateways are set in the World",
+            "roles must include validator, executor or storage; configure observers and gateways in the World",
         ),
         Rule(
             "self.exists(r, r == 'validator') == oldSelf.exists(r, r == 'validator')",
-            "the role validator can neither be given nor taken: make another Validator instead",
+            "the role validator cannot be added or removed: create a new Validator instead",
         ),
     ] = ("validator", "storage")
     identity: IdentitySpec = IdentitySpec()  #: Network identity of the node. If omitted, an identity is generated.
@@ -109,10 +113,10 @@ class ValidatorSpec(ValidatorTemplate):
         """Yield an error if the edit from ``old`` to this spec adds or removes the role ``validator``."""
         if ("validator" in old.roles) is not ("validator" in self.roles):
             yield InvalidField(
-                "the role validator can neither be given nor taken",
+                "the role validator cannot be added or removed",
                 field="spec.roles",
                 value=", ".join(self.roles),
-                remedy="make another Validator instead",
+                remedy="create a new Validator instead",
             )
 
 
@@ -123,7 +127,7 @@ class RotationSpec:
     RULES: ClassVar = (
         Rule(
             "!has(self.interval) || duration(self.interval) >= duration(self.overlap) + duration(self.overlap)",
-            "interval must be at least twice overlap: a key has to retire before the next rotation",
+            "interval must be at least twice the overlap, so that the old key is retired before the next rotation",
         ),
     )
 
@@ -153,7 +157,7 @@ class RevokedSpec:
     """A request to revoke one key."""
 
     RULES: ClassVar = (
-        Rule("self == oldSelf", "an entry of revoked cannot be changed: it has been signed and published"),
+        Rule("self == oldSelf", "an entry of revoked cannot be changed, because it has been signed and published"),
     )
 
     key_id: Annotated[str, key_identifier]  #: Id of the key to revoke, as listed in status.keys.
@@ -169,8 +173,8 @@ MAX_GENERATION_STEP = 100
 It is more than 1 because several commits may each raise the generation between two GitOps syncs. It is limited so that
 a typo cannot use up all generations.
 """
-_STEP_TOO_LARGE = f"generation grows by at most {MAX_GENERATION_STEP} in one edit"
-_GENERATION_DECREASED = "generation never goes back: an old key is not used again"
+_STEP_TOO_LARGE = f"generation can be increased by at most {MAX_GENERATION_STEP} in one edit"
+_GENERATION_DECREASED = "generation cannot be decreased, because an old key is never reused"
 
 # CEL transition rules for the fields that supply a key: the first requires a new value when the generation changes, and
 # the second forbids a new value while the generation stays the same.
@@ -182,7 +186,7 @@ _FIXED_WITHIN_GENERATION = (
     "self.spec.generation != oldSelf.spec.generation"
     " || (has(self.{path}) ? has(oldSelf.{path}) && self.{path} == oldSelf.{path} : !has(oldSelf.{path}))"
 )
-_PUBLIC_KEY_REMEDY = "write the 64 hex digits that `agentworld keys show FILE` prints"
+_PUBLIC_KEY_REMEDY = "use the 64 hex digits that `agentworld keys show FILE` prints"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -192,52 +196,56 @@ class MembershipKeySpec:
     RULES: ClassVar = (
         Rule(
             "self.purpose != 'Validator' || has(self.validator)",
-            "a key with purpose Validator needs the name of its validator",
+            "validator is required if purpose is Validator",
             ".validator",
         ),
         Rule(
             "self.purpose != 'Governance' || !has(self.validator)",
-            "a key with purpose Governance belongs to no validator: remove validator or set purpose Validator",
+            "validator is not allowed if purpose is Governance: remove validator, or set purpose to Validator",
             ".validator",
         ),
         Rule(
             "self.purpose == 'Governance' || !has(self.publicKey)",
-            "publicKey is for purpose Governance alone: a validator signs with a private key of its own",
+            "publicKey is allowed only if purpose is Governance, because a validator needs its private key to sign",
             ".publicKey",
         ),
         Rule(
             "!has(self.secretRef) || !has(self.publicKey)",
-            "a key is kept either here or elsewhere: remove secretRef or publicKey",
+            "secretRef and publicKey are mutually exclusive: remove one of them",
             ".publicKey",
         ),
         Rule(
             "!has(self.publicKey) || !has(self.rotation.interval)",
-            "only who keeps the private key can make the next one: remove rotation.interval or publicKey",
+            "an offline key cannot be rotated on a schedule: remove rotation.interval or publicKey",
             ".publicKey",
         ),
     )
 
     #: Name of the World that this key belongs to, in the same namespace. Immutable.
-    world: Annotated[str, identifier, Immutable("a MembershipKey cannot move to another World", "make a new one there")]
-    #: Use of the key. A Validator key signs votes and blocks. A Governance key signs membership changes and
+    world: Annotated[
+        str,
+        identifier,
+        Immutable("a MembershipKey cannot be moved to another World", "create a new MembershipKey in that World"),
+    ]
+    #: Purpose of the key. A Validator key signs votes and blocks. A Governance key signs membership changes and
     #: revocations. Immutable.
     purpose: Annotated[
         str,
         choice("Governance", "Validator"),
-        Immutable("the purpose of a key cannot be changed", "make another MembershipKey instead"),
+        Immutable("the purpose of a key cannot be changed", "create a new MembershipKey instead"),
     ] = "Validator"
     #: Name of the Validator that signs with this key. Required for the purpose Validator, and not allowed for
     #: Governance. Immutable.
     validator: Annotated[
         str,
         identifier,
-        Immutable("a key cannot be handed to another validator", "make another MembershipKey instead"),
+        Immutable("a key cannot be reassigned to another validator", "create a new MembershipKey instead"),
     ] = ""
     #: Signature algorithm of the key. Immutable.
     algorithm: Annotated[
         str,
         choice("Ed25519"),
-        Immutable("the algorithm of a key cannot be changed", "make another MembershipKey instead"),
+        Immutable("the algorithm of a key cannot be changed", "create a new MembershipKey instead"),
     ] = "Ed25519"
     #: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It cannot be
     #: decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration may be
@@ -245,7 +253,7 @@ class MembershipKeySpec:
     generation: Annotated[
         int,
         integer(1, 1_000_000),
-        Rule("self >= oldSelf", f"{_GENERATION_DECREASED}. Keep the current value, or raise it to rotate again"),
+        Rule("self >= oldSelf", f"{_GENERATION_DECREASED}. Keep the current value, or increase it to rotate again"),
         Rule(f"self <= oldSelf + {MAX_GENERATION_STEP}", _STEP_TOO_LARGE),
     ] = 1
     #: Schedule for automatic rotation, and the overlap between an old key and its successor.
@@ -257,7 +265,7 @@ class MembershipKeySpec:
         Rule(
             "!(has(oldSelf.status) && has(oldSelf.status.keys) && oldSelf.status.keys.exists(k, has(k.generation)"
             f" && k.generation == oldSelf.spec.generation)) || {_FIXED_WITHIN_GENERATION}",
-            "the key of this generation exists already: raise generation by one together with secretRef",
+            "the key for this generation already exists: increment generation when you change secretRef",
         ),
     ] = None
     #: Public key of a governance key whose private key is held outside the cluster, as the 64 hex digits that
@@ -268,12 +276,12 @@ class MembershipKeySpec:
         matching("[0-9a-f]{64}", "is not a public key", _PUBLIC_KEY_REMEDY, maxLength=64),
         Rule(
             _CHANGES_WITH_GENERATION,
-            "a new generation needs a new public key: write that of another key, or remove publicKey to have a key"
-            " made",
+            "a new generation requires a new public key: set publicKey to a different key, or remove it to have a key"
+            " generated",
         ),
         Rule(
             _FIXED_WITHIN_GENERATION,
-            "the key of this generation exists already: raise generation by one together with publicKey",
+            "the key for this generation already exists: increment generation when you change publicKey",
         ),
     ] = ""
     #: Keys that must no longer be trusted. Add an entry to revoke a key. Entries cannot be changed or removed, except
@@ -285,20 +293,20 @@ class MembershipKeySpec:
         Rule(
             "oldSelf.{path}.all(o, self.{path}.exists(n, n.keyId == o.keyId) || (has(oldSelf.status)"
             " && has(oldSelf.status.unknownKeyIds) && o.keyId in oldSelf.status.unknownKeyIds))",
-            "an entry of revoked cannot be removed: a revocation is for ever",
+            "an entry of revoked cannot be removed, because a revocation is permanent",
         ),
     ] = ()
 
     def __post_init__(self) -> None:
         if self.purpose == "Validator" and not self.validator:
             raise InvalidField(
-                "is required for purpose Validator",
+                "is required if purpose is Validator",
                 field="validator",
-                remedy="name the validator that signs with this key",
+                remedy="set it to the name of the Validator that signs with this key",
             )
         if self.purpose == "Governance" and self.validator:
             raise InvalidField(
-                "has no meaning for purpose Governance", field="validator", value=self.validator, remedy="remove it"
+                "is not allowed if purpose is Governance", field="validator", value=self.validator, remedy="remove it"
             )
         if self.public_key:
             self._check_offline_key()
@@ -309,13 +317,13 @@ class MembershipKeySpec:
         Raises InvalidField unless it is a governance key without a ``secret_ref`` and without scheduled rotation.
         """
         if self.purpose != "Governance":
-            message = "is for purpose Governance alone: a validator signs with a private key of its own"
+            message = "is allowed only if purpose is Governance, because a validator needs its private key to sign"
             raise InvalidField(message, field="publicKey", value=self.public_key, remedy="remove it")
         if self.secret_ref is not None:
-            message = "stands beside secretRef, and a key is kept either here or elsewhere"
+            message = "cannot be combined with secretRef"
             raise InvalidField(message, field="publicKey", value=self.public_key, remedy="remove one of them")
         if self.rotation.interval_ms:
-            message = "has no meaning with publicKey: only who keeps the private key can make the next one"
+            message = "cannot be combined with publicKey, because an offline key cannot be rotated on a schedule"
             raise InvalidField(message, field="rotation.interval", remedy="remove it")
 
     def edit_violations(
@@ -355,14 +363,14 @@ class MembershipKeySpec:
         if self.generation != old.generation:
             if public_key and same_public_key:
                 yield InvalidField(
-                    "a new generation needs a new public key",
+                    "a new generation requires a new public key",
                     field="spec.publicKey",
                     value=public_key,
-                    remedy="write that of another, or remove publicKey to have a key made",
+                    remedy="set publicKey to a different key, or remove it to have a key generated",
                 )
             return
-        message = "the key of this generation exists already"
-        remedy = "raise generation by one together with"
+        message = "the key for this generation already exists"
+        remedy = "increment generation when you change"
         if settled and self.secret_ref != old.secret_ref:
             secret_name = self.secret_ref.name if self.secret_ref else None
             yield InvalidField(message, field="spec.secretRef", value=secret_name, remedy=f"{remedy} secretRef")
@@ -380,15 +388,15 @@ class MembershipKeySpec:
                 continue
             if new_entry is None:
                 yield InvalidField(
-                    "an entry of revoked cannot be removed: a revocation is for ever",
+                    "an entry of revoked cannot be removed, because a revocation is permanent",
                     field="spec.revoked",
                     value=entry.key_id,
-                    remedy="put it back as it was",
+                    remedy="restore the entry",
                 )
             elif new_entry != entry:
                 yield InvalidField(
-                    "an entry of revoked cannot be changed: it has been signed and published",
+                    "an entry of revoked cannot be changed, because it has been signed and published",
                     field=f"spec.revoked[{index}]",
                     value=entry.key_id,
-                    remedy=f"put back reason {entry.reason!r}" + (f" and at {entry.at!r}" if entry.at else ""),
+                    remedy=f"restore reason to {entry.reason!r}" + (f" and at to {entry.at!r}" if entry.at else ""),
                 )

@@ -35,7 +35,7 @@ _repository = text(
 _tag = text(
     128,
     pattern="^[A-Za-z0-9_][A-Za-z0-9._-]*$",
-    mismatch="is not an image tag: use letters, digits and . _ -, and do not begin with . or -",
+    mismatch="is not an image tag: use letters, digits and . _ -, and do not start with . or -",
 )
 
 
@@ -147,7 +147,7 @@ class VolumeSpec:
     RULES: ClassVar = (
         Rule(
             "!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0",
-            "maxSize is less than size: raise it, or leave it out",
+            "maxSize must not be less than size: increase maxSize or remove it",
             ".maxSize",
         ),
     )
@@ -159,7 +159,7 @@ class VolumeSpec:
         quantity,
         Rule(
             f"{_UNLESS_DEGRADED}quantity(self.{{path}}).compareTo(quantity(oldSelf.{{path}})) >= 0",
-            "a volume cannot shrink: keep the size or make it larger",
+            "a volume cannot shrink: keep the current size or increase it",
         ),
     ] = "10Gi"
     #: Size up to which the operator expands the volume automatically, by 50% each time it is 80% full. The storage
@@ -172,7 +172,7 @@ class VolumeSpec:
         text(253, minLength=1),
         Immutable(
             "the storage class of a volume cannot be changed",
-            "make another Validator instead",
+            "create a new Validator instead",
             f"{_UNLESS_DEGRADED}(has(self.{{path}}) ? self.{{path}} : '')"
             " == (has(oldSelf.{path}) ? oldSelf.{path} : '')",
         ),
@@ -184,8 +184,8 @@ class VolumeSpec:
 
     def __post_init__(self) -> None:
         if self.max_size and (parse_quantity(self.max_size) or 0) < (parse_quantity(self.size) or 0):
-            remedy = "raise it, or leave it out"
-            raise InvalidField(f"is less than size, {self.size}", field="maxSize", value=self.max_size, remedy=remedy)
+            message, remedy = f"must not be less than size, which is {self.size}", "increase maxSize or remove it"
+            raise InvalidField(message, field="maxSize", value=self.max_size, remedy=remedy)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -71,8 +71,8 @@ def _name_rule(kind: str) -> Rule:
     """Return the CEL rule that requires the name of a resource of this kind to be a valid id."""
     return Rule(
         f"self.metadata.name.matches('^{ID_PATTERN}$')",
-        f"the name of a {kind} is 1 to 63 lower-case letters, digits or '-', and begins and ends with a letter or"
-        " digit",
+        f"the name of a {kind} must consist of 1 to 63 lower-case letters, digits or '-', and must start and end with a"
+        " letter or digit",
     )
 
 
@@ -99,8 +99,8 @@ class World(_ResourceBase):
         Rule(
             "self.metadata.name.matches('^[a-z]([a-z0-9-]*[a-z0-9])?$')"
             f" && size(self.metadata.name) <= {MAX_WORLD_NAME}",
-            f"the name of a World is 1 to {MAX_WORLD_NAME} lower-case letters, digits or '-', begins with a letter and"
-            " ends with a letter or digit: Services and keys are named after it",
+            f"the name of a World must consist of 1 to {MAX_WORLD_NAME} lower-case letters, digits or '-', start with a"
+            " letter and end with a letter or digit, because Services and keys are named after it",
         ),
     )
 
@@ -109,9 +109,10 @@ class World(_ResourceBase):
     def __post_init__(self) -> None:
         if len(self.name) > MAX_WORLD_NAME or not self.name[:1].isalpha():
             remedy = (
-                f"begin with a letter and use at most {MAX_WORLD_NAME} characters: Services and keys are named after it"
+                f"start with a letter and use at most {MAX_WORLD_NAME} characters, because Services and keys are named"
+                " after the World"
             )
-            raise InvalidField("is not a name for a World", field="metadata.name", value=self.name, remedy=remedy)
+            raise InvalidField("is not a valid World name", field="metadata.name", value=self.name, remedy=remedy)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -142,7 +143,7 @@ Resource = World | Validator | MembershipKey
 _KINDS: dict[str, type[Resource]] = {"World": World, "Validator": Validator, "MembershipKey": MembershipKey}
 KINDS = tuple(_KINDS)
 _TYPE_CHECKS = {
-    "apiVersion": required(matching(re.escape(API_VERSION), "is not ours", f"use {API_VERSION}")),
+    "apiVersion": required(matching(re.escape(API_VERSION), "is not a supported API version", f"use {API_VERSION}")),
     "kind": required(choice(*KINDS)),
 }
 

@@ -32,7 +32,7 @@ Count = Annotated[int | None, integer(0, 1_000_000)]
 Time = Annotated[str, date_time]
 Hash = Annotated[str, content_identifier]
 KeyId = Annotated[str, key_identifier]
-CamelCaseWord = Annotated[str, matching("[A-Z][A-Za-z0-9]*", "is not a word", "", maxLength=64)]
+CamelCaseWord = Annotated[str, matching("[A-Z][A-Za-z0-9]*", "is not a CamelCase word", "", maxLength=64)]
 ObjectName = Annotated[str, text(253)]
 Id = Annotated[str, text(63, minLength=1)]
 NodeNames = Annotated[tuple[str, ...], unique_strings(text(63), 256)]
@@ -70,17 +70,19 @@ class WorldHead(Head):
 
     state_root: Hash = ""  #: Root hash of the world's state after the block.
     time: Time = ""  #: Timestamp of the block.
-    term: Number = None  #: Sequencer term in which the block was proposed. See status.sequencer.term.
+    term: Number = None  #: Leader term in which the block was proposed. See status.sequencer.term.
     signers: Count = None  #: Number of validators that signed the block's commit certificate.
 
 
 @dataclass(frozen=True, kw_only=True)
 class SequencerStatus:
-    """The current sequencer, which is the validator that orders actions, according to its Lease."""
+    """The current leader, which is the validator that orders actions, according to its Lease."""
 
-    holder: ObjectName = ""  #: Name of the validator that holds the Lease. Empty while there is no sequencer.
-    term: Number = None  #: Term of the sequencer. It only increases, which lets nodes reject a previous sequencer.
-    lease: ObjectName = ""  #: Name of the Lease object.
+    #: Id of the validator that holds the Lease and is therefore the leader. Empty while there is no leader.
+    holder: ObjectName = ""
+    #: Term of the leader. It increases with each change of leader, which lets nodes reject a previous leader.
+    term: Number = None
+    lease: ObjectName = ""  #: Name of the Lease that is used for leader election.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,10 +90,12 @@ class ValidatorCounts:
     """The number, readiness and fault tolerance of a world's validators."""
 
     desired: Count = None  #: Number of voting validators that the world should have, including manually created ones.
-    ready: Count = None  #: Number of these validators that are ready.
-    in_sync: Count = None  #: Number of these validators that are in sync with the latest block.
+    ready: Count = None  #: Number of voting validators that are ready.
+    in_sync: Count = None  #: Number of voting validators that are in sync with the latest block.
     quorum: Number = None  #: Total voting weight that is required to commit a block.
-    tolerates: Count = None  #: Number of validators that can fail without stopping block production.
+    #: Number of validators that can fail without stopping block production. It follows from the voting weights and the
+    #: fault model, and does not decrease while validators are down.
+    tolerates: Count = None
     summary: Annotated[str, text(16)] = ""  #: Ready and desired validators in short form, such as 3/4.
     #: Available and total voting weight of all parties, such as 3/4. Set only in a shared world, where quorum and
     #: tolerates also cover all parties, and the other fields cover only this party.
@@ -115,7 +119,7 @@ class DirectoryState:
 
     epoch: Number = None  #: Epoch of the directory. Each change of members or keys increases it by one.
     hash: Hash = ""  #: BLAKE3 hash of the directory.
-    applied_by: Count = None  #: Number of nodes that have activated this directory.
+    applied_by: Count = None  #: Number of nodes, including gateways and observers, that have activated this directory.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,9 +129,11 @@ class Revocation:
     key_id: KeyId  #: Id of the revoked key.
     reason: Annotated[str, text(256)] = ""  #: Reason that was given for the revocation.
     revoked_at: Time = ""  #: Time at which the key was revoked.
-    statement: Hash = ""  #: BLAKE3 hash of the signed revocation statement.
-    applied_by: Count = None  #: Number of nodes that have confirmed that they reject the key.
-    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed the revocation yet.
+    statement: Hash = ""  #: BLAKE3 hash of the revocation statement, excluding its signatures.
+    #: Number of nodes, including gateways and observers, that have confirmed that they reject the key.
+    applied_by: Count = None
+    #: Nodes that have not confirmed the revocation yet. Suspended and leaving validators are not listed.
+    pending_nodes: NodeNames = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,11 +142,15 @@ class RevocationComparison:
 
     #: Time of the latest checkpoint, in which a node sends its peers a checksum of the revoked keys that it knows.
     last_checkpoint_time: Time = ""
-    last_reconcile_time: Time = ""  #: Time of the latest comparison.
+    #: Time of the latest comparison. One elected validator runs it, every spec.revocation.reconcileInterval.
+    last_reconcile_time: Time = ""
     next_reconcile_time: Time = ""  #: Time at which the next comparison is due.
-    #: Number of validators whose checksums were compared, including the validator that ran the comparison.
+    #: Number of validators whose checksums were compared, which is the sum of inSync and diverged. Validators that did
+    #: not respond are not counted.
     drained: Number = None
-    in_sync: Number = None  #: Number of validators that agreed, including the validator that ran the comparison.
+    #: Number of validators that knew the same revoked keys as the validator that ran the comparison, including that
+    #: validator itself.
+    in_sync: Number = None
     diverged: Number = None  #: Number of validators that knew a different set of revoked keys.
     merged: Number = None  #: Number of revocations that the comparing validator adopted from the others.
     #: Number of validators for which a checkpoint failed signature verification, which suggests impersonation.
@@ -151,21 +161,24 @@ class RevocationComparison:
 class ReplayStatus:
     """The alert counters of one validator, and the replay schedule of its dead letters."""
 
-    target_node: Id  #: Name of the Validator.
+    target_node: Id  #: Name of the Validator that this entry describes.
     last_replay_time: Time = ""  #: Time at which the validator's dead letters were last replayed.
-    #: Time at which the next replay is due. Not set before the first replay, while there are no dead letters, or while
-    #: replay is suspended.
+    #: Time at which the next replay is due, which is lastReplayTime plus spec.replay.interval. Not set before the first
+    #: replay, while there are no dead letters, or while spec.replay.suspend is true.
     next_replay_time: Time = ""
-    #: Whether the next replay starts with a dead letter that was evicted from a full queue.
+    #: Whether the next replay starts with a dead letter that was evicted from a full queue, instead of a dead letter
+    #: that exhausted its delivery attempts. See spec.replay.maxRetryLimitExceededStreak.
     prefer_capacity_evicted: bool | None = None
     dead_letters: Number = None  #: Number of dead letters that the validator currently holds.
     pending: Number = None  #: Number of alerts that are queued for delivery.
     delivered: Number = None  #: Number of alerts that were delivered.
     dropped: Number = None  #: Number of dead letters that were deleted without being delivered.
-    #: Number of repeated findings that were counted in a later alert instead of raising their own.
+    #: Number of repeated alerts that were suppressed and counted in a later alert. See
+    #: spec.revocation.alerts.suppressWindow.
     suppressed: Number = None
     replayed_total: Number = None  #: Total number of dead letters that have been replayed.
-    #: Holder of the Lease that coordinates the replay: the operator, or otherwise the node itself.
+    #: Holder of the Lease that coordinates this validator's replays: the operator, or the validator itself while it
+    #: runs a replay on its own schedule. Not set while the Lease is free.
     holder: ObjectName = ""
     #: Latest adjustment of the replay settings, and the reason for it. Set only with spec.replay.adaptive.
     decision: Annotated[str, text(1024)] = ""
@@ -199,7 +212,8 @@ class Alerts:
     last_emitted: Annotated[
         tuple[EmittedAlert, ...], items(section(EmittedAlert), 512, unique_by=["node", "code"])
     ] = ()
-    #: Number of repeated findings that were counted in a later alert instead of raising their own.
+    #: Number of repeated alerts that were suppressed and counted in a later alert. See
+    #: spec.revocation.alerts.suppressWindow.
     suppressed: Number = None
     #: Number of alerts in each delivery state. An alert is counted once per sink, and accepted = delivered + pending +
     #: dead + dropped.
@@ -212,8 +226,8 @@ class Evidence:
 
     hash: Hash  #: BLAKE3 hash of the proof.
     height: Number = None  #: Block height of the two conflicting messages.
-    term: Number = None  #: Sequencer term of the two messages. See status.sequencer.term of the World.
-    attempt: Number = None  #: Consensus attempt within that term.
+    term: Number = None  #: Leader term of the two messages. See status.sequencer.term of the World.
+    attempt: Number = None  #: Number of the consensus attempt (round) within that term.
     #: Kind of message that was signed twice: a block proposal, a first-phase vote (prevote) or a second-phase vote
     #: (precommit).
     phase: Annotated[str, text(32)] = ""
@@ -282,9 +296,9 @@ class Endpoints:
 class Wait:
     """An operation that the World is waiting for, and that is expected to finish without intervention."""
 
-    id: Id  #: Identifier of the wait. It changes when the operation makes progress.
-    condition: CamelCaseWord  #: Type of the condition that reports the wait.
-    #: Time after which the Degraded condition reports the wait, with the reason ProgressDeadlineExceeded.
+    id: Id  #: Identifier of the operation. It changes when the operation makes progress, which restarts the deadline.
+    condition: CamelCaseWord  #: Type of the condition that reports the operation.
+    #: Time after which the Degraded condition reports the operation, with the reason ProgressDeadlineExceeded.
     deadline: Time
 
 
@@ -298,12 +312,15 @@ class WorldStatus:
     conditions: Conditions = ()
     #: Operations in progress that are expected to finish without intervention, each with its deadline.
     waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, unique_by=["id"])] = ()
-    phase: Annotated[str, text(32)] = ""  #: One-word summary of the conditions, for display.
+    #: One-word summary of the conditions, for display: Pending, Starting, Ready, Progressing, Degraded, QuorumLost,
+    #: Paused, Hibernated or Invalid. Use the conditions in scripts.
+    phase: Annotated[str, text(32)] = ""
     #: BLAKE3 hash of the genesis, the signed first document that identifies the world. It is set once.
     genesis_hash: Hash = ""
-    head: WorldHead | None = None  #: Latest committed block.
-    #: Current sequencer, which is the validator that orders actions (also called the writer), according to its Lease.
-    #: Not set in a shared world.
+    #: Latest committed block. It keeps its last known value while the nodes are unreachable.
+    head: WorldHead | None = None
+    #: Current leader, which is the validator that orders actions, according to its Lease. Not set in a shared world,
+    #: where the validators take turns.
     sequencer: SequencerStatus | None = None
     validators: ValidatorCounts | None = None  #: Number, readiness and fault tolerance of the validators.
     #: Signed card of this party, with its public keys and addresses. It contains no secrets; send it to the other
@@ -317,11 +334,13 @@ class WorldStatus:
     #: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
     revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, unique_by=["keyId"])] = ()
     revoked_keys: Count = None  #: Total number of revoked keys.
-    #: Result of the latest comparison of the validators' lists of revoked keys. Its times are updated only when another
-    #: part of the status changes; `agentworld revocations status` shows the current ones.
+    #: Result of the latest revocation reconciliation, which compares the validators' lists of revoked keys. Its times
+    #: are updated only when another part of the status changes; `agentworld revocations status` shows the current
+    #: times.
     reconcile: RevocationComparison | None = None
-    #: Alert and dead letter counters for each validator that has ever raised an alert. An alert is counted once per
-    #: sink.
+    #: Alert delivery counters and dead letter replay schedule of each validator that has ever raised an alert. A dead
+    #: letter is an alert that could not be delivered, and a replay sends it again. An alert is counted once per sink.
+    #: An unreachable validator keeps its last known entry.
     replay: Annotated[tuple[ReplayStatus, ...], items(section(ReplayStatus), 256, unique_by=["targetNode"])] = ()
     #: Number of dead letters on all validators. A dead letter is an alert that could not be delivered.
     dead_letters: Number = None
@@ -334,7 +353,8 @@ class WorldStatus:
     #: Replication of the ledger across the validators and the bucket. A complete copy has all blocks and all data that
     #: they refer to.
     storage: Storage | None = None
-    endpoints: Endpoints | None = None  #: Addresses at which clients reach the world.
+    #: Addresses at which clients reach the world. Not set if the world has no gateways.
+    endpoints: Endpoints | None = None
 
 
 VALIDATOR_PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")
@@ -347,11 +367,15 @@ class ValidatorStatus:
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the Validator: Ready, InSync, Member, KeyReady and Degraded.
     conditions: Conditions = ()
-    phase: Annotated[str, choice(*VALIDATOR_PHASES)] = ""  #: Current phase in the validator's lifecycle.
+    #: Current phase of the validator: Pending (its pod is not running yet), Starting (it does not respond or cannot
+    #: vote yet), Syncing (it is catching up or waiting to become a member), Voting, Serving (it is in sync, but does
+    #: not have the role validator), Lagging (it is a member and has fallen behind), Draining (it is leaving the world),
+    #: Suspended, or Failed (its image cannot be pulled, or its node keeps crashing).
+    phase: Annotated[str, choice(*VALIDATOR_PHASES)] = ""
     peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.
-    pod: ObjectName = ""  #: Name of the validator's pod.
-    lease: ObjectName = ""  #: Not used. The operator does not set this field.
+    pod: ObjectName = ""  #: Name of the validator's pod. Not set while the pod does not exist.
+    lease: ObjectName = ""  #: Unused. The operator does not set this field.
     head: Head | None = None  #: Latest block that the validator has committed.
     lag: Number = None  #: Number of blocks by which the validator is behind the world's latest block.
     directory_epoch: Number = None  #: Epoch of the membership directory that is active on the validator.
@@ -372,7 +396,7 @@ class KeyGeneration:
     """The state of one generation of this key."""
 
     key_id: KeyId  #: Id of the key.
-    #: Generation of the key. Each rotation creates a higher one.
+    #: Generation number of the key. It increases with each rotation.
     generation: Annotated[int | None, integer(1, 1_000_000)] = None
     public_key: Annotated[str, text(128)] = ""  #: Public key, as 64 hex digits.
     #: Lifecycle state of the key: Pending (not trusted by any node yet), Trusted (trusted, but not signing yet), Active
@@ -382,8 +406,12 @@ class KeyGeneration:
     not_after: Time = ""  #: Time until which the key is trusted. Set once its successor has started signing.
     revoked_at: Time = ""  #: Time at which the key was revoked.
     reason: Annotated[str, text(256)] = ""  #: Reason that was given for the revocation.
-    acknowledged_by: Count = None  #: Number of nodes that have confirmed the key's current state.
-    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed the key's current state yet.
+    #: Number of nodes that have confirmed the key's revocation or, if the key is not revoked, the latest membership
+    #: directory.
+    acknowledged_by: Count = None
+    #: Nodes that have not yet confirmed the key's revocation or, if the key is not revoked, the latest membership
+    #: directory.
+    pending_nodes: NodeNames = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -393,17 +421,18 @@ class MembershipKeyStatus:
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the MembershipKey: Ready, Rotating, RevocationsConverged and Degraded.
     conditions: Conditions = ()
-    active_key_id: KeyId = ""  #: Id of the active key, which is the one that currently signs.
+    active_key_id: KeyId = ""  #: Id of the active key, which is the key that currently signs.
     active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the active key.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the active key, as 64 hex digits.
     #: Generations of this key, oldest first. Only the latest 64 are listed.
     keys: Annotated[tuple[KeyGeneration, ...], items(section(KeyGeneration), 64, unique_by=["keyId"])] = ()
-    next_rotation_time: Time = ""  #: Time of the next scheduled rotation.
-    #: Time at which the pending rotation or revocation is considered stalled, and the Degraded condition becomes True.
+    next_rotation_time: Time = ""  #: Time of the next scheduled rotation. Not set if no rotation is scheduled.
+    #: Time at which the pending creation, rotation or revocation of a key is considered stalled, and the Degraded
+    #: condition becomes True. Not set while nothing is pending.
     progress_deadline: Time = ""
     #: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may be removed.
     unknown_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
-    #: Number of failed attempts at the current step.
+    #: The operator does not set this field.
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
-    #: Time at which the current step is retried.
+    #: The operator does not set this field.
     next_attempt_time: Annotated[str, date_time, Unused()] = ""

@@ -16,7 +16,7 @@ def _time_of_day() -> Any:
     return matching(
         "([01][0-9]|2[0-3]):[0-5][0-9]",
         "is not a time of day",
-        "write hours and minutes in UTC, such as 01:30",
+        "use HH:MM in UTC, such as 01:30",
         maxLength=5,
         pattern="^([01][0-9]|2[0-3]):[0-5][0-9]$",
     )
@@ -26,7 +26,7 @@ def _time_of_day() -> Any:
 class WindowSpec:
     """A daily maintenance window in UTC. It spans midnight if ``end`` is earlier than ``start``."""
 
-    RULES: ClassVar = (Rule("self.start != self.end", "start and end are the same: the window would never be open"),)
+    RULES: ClassVar = (Rule("self.start != self.end", "start and end must differ, or the window would never open"),)
 
     start: Annotated[str, _time_of_day()]  #: Time of day at which the window opens, as HH:MM in UTC, such as 01:30.
     #: Time of day at which the window closes, as HH:MM in UTC, such as 05:00. If it is earlier than start, the window
@@ -36,7 +36,7 @@ class WindowSpec:
     def __post_init__(self) -> None:
         if self.start == self.end:
             raise InvalidField(
-                "is when the window opens too", field="end", value=self.end, remedy="choose two different times"
+                "must differ from start", field="end", value=self.end, remedy="choose two different times"
             )
 
     @property

@@ -66,7 +66,7 @@ class ArtifactSpec:
     """The location of a module's code or of a fork's initial state: a ConfigMap key, or a content id (``blob``)."""
 
     RULES: ClassVar = (
-        Rule("has(self.configMapKeyRef) != has(self.blob)", "name exactly one source: configMapKeyRef or blob"),
+        Rule("has(self.configMapKeyRef) != has(self.blob)", "must set exactly one source: configMapKeyRef or blob"),
     )
 
     #: ConfigMap key that holds the file, in the namespace of this resource. Set either this field or blob.
@@ -77,7 +77,7 @@ class ArtifactSpec:
 
     def __post_init__(self) -> None:
         if bool(self.config_map_key_ref) == bool(self.blob):
-            raise InvalidField("must name one source", remedy="give configMapKeyRef or blob")
+            raise InvalidField("must set exactly one source", remedy="set either configMapKeyRef or blob")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,11 +115,12 @@ class GenesisSpec:
     RULES: ClassVar = (
         Rule(
             f"!has(self.rules) || (has(self.state) ? self.rules >= {FORK_VERSION} : self.rules != {FORK_VERSION})",
-            f"rules {FORK_VERSION} are for a world that begins with a state, which needs these or later ones",
+            f"rules (the protocol version) must be at least {FORK_VERSION} if state is set, and must not be"
+            f" {FORK_VERSION} otherwise",
         ),
         Rule(
             f"!has(self.maxStateBytes) || !has(self.rules) || self.rules >= {BOUNDED_STATE}",
-            f"maxStateBytes needs rules {BOUNDED_STATE} or later",
+            f"maxStateBytes requires rules (the protocol version) to be {BOUNDED_STATE} or later",
         ),
     )
 
@@ -133,9 +134,10 @@ class GenesisSpec:
     #: Initial state of a fork: the file that `agentworld fork` creates from another world's state at some height. The
     #: fork must have a different worldId. Agents keep their keys.
     state: Annotated[Mapping[str, Any], passthrough(ArtifactSpec)] = dataclasses.field(default_factory=dict)
-    #: Protocol version, which defines the result of every action. Defaults to the newest version, except that it
-    #: defaults to 3 on Kubernetes if the image differs from the operator's and maxStateBytes is omitted. Nodes that do
-    #: not support the version exit with the error newer_format.
+    #: Initial protocol version, which defines the result of every action. Use spec.governance.rules to upgrade a
+    #: running world. The default is the newest version, except on Kubernetes, where it is 3 if the image differs from
+    #: the operator's and maxStateBytes is omitted. Nodes that do not support the version exit with the error
+    #: newer_format.
     rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
     #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
@@ -149,14 +151,16 @@ class GenesisSpec:
     def __post_init__(self) -> None:
         if not self._is_protocol_version_allowed():
             raise InvalidField(
-                f"must be {FORK_VERSION} or more where the world begins with a state, and something else where not",
+                f"must be at least {FORK_VERSION} if state is set, and must not be {FORK_VERSION} otherwise",
                 field="rules",
                 value=self.rules,
-                remedy="leave it out to have the newest",
+                remedy="omit it to use the newest protocol version",
             )
         if self.max_state_bytes is not None and self.rules is not None and self.rules < BOUNDED_STATE:
             raise InvalidField(
-                f"needs rules {BOUNDED_STATE} or later", field="maxStateBytes", remedy="remove it, or remove rules"
+                f"requires protocol version {BOUNDED_STATE} or later",
+                field="maxStateBytes",
+                remedy="remove either maxStateBytes or rules",
             )
 
     def _is_protocol_version_allowed(self) -> bool:
@@ -228,29 +232,29 @@ class MempoolSpec:
                 "must not exceed maxActions",
                 field="maxPerActor",
                 value=self.max_per_actor,
-                remedy=f"use at most {self.max_actions}, or raise maxActions",
+                remedy=f"use at most {self.max_actions}, or increase maxActions",
             )
 
 
 @dataclass(frozen=True, kw_only=True)
 class SequencerSpec:
-    """The timings of the lease that elects the sequencer, which is the validator that orders actions."""
+    """The timings of the lease that elects the leader, which is the validator that orders actions."""
 
     RULES: ClassVar = (
         Rule(
             "duration(self.leaseDuration) > duration(self.renewDeadline)",
-            "leaseDuration must be longer than renewDeadline: the writer has to stop before another node may take over",
+            "leaseDuration must be longer than renewDeadline, so that the leader stops before another node takes over",
         ),
         Rule(
             "[duration(self.renewDeadline) - duration(self.retryPeriod)]"
             ".all(d, d + d + d + d + d > duration(self.retryPeriod))",
-            "renewDeadline must be longer than 1.2 times retryPeriod: the writer needs a second try before it gives up",
+            "renewDeadline must be longer than 1.2 times retryPeriod, so that the leader can retry a failed renewal",
         ),
     )
 
-    #: Time for which the sequencer may fail to renew its lease before another validator takes over.
+    #: Time for which the leader may fail to renew its lease before another validator takes over.
     lease_duration_ms: Annotated[int, duration("1s", "1h")] = 15_000
-    #: Time for which the sequencer keeps trying to renew its lease before it stops ordering actions.
+    #: Time for which the leader keeps trying to renew its lease before it stops ordering actions.
     renew_deadline_ms: Annotated[int, duration("500ms", "1h")] = 10_000
     #: Delay between two attempts to acquire or renew the lease.
     retry_period_ms: Annotated[int, duration("100ms", "1h")] = 2_000
@@ -267,7 +271,7 @@ class SequencerSpec:
                 field, value = "leaseDuration", format_duration(self.lease_duration_ms)
             else:
                 field, value = "renewDeadline", format_duration(self.renew_deadline_ms)
-            remedy = "leaseDuration > renewDeadline > retryPeriod x 1.2; the defaults are 15s, 10s, 2s"
+            remedy = "keep leaseDuration > renewDeadline > retryPeriod x 1.2; the defaults are 15s, 10s and 2s"
             raise InvalidField(error.message, field=field, value=value, remedy=remedy) from None
 
 
@@ -281,7 +285,10 @@ Except at Scaleway, the region must end in a number. Otherwise any hyphenated na
 def _check_endpoint_url(value: str) -> str:
     """Return the normalized URL of an object store, or raise InvalidField if it has a path or credentials."""
     if re.fullmatch(r"(?i:https?)://[^/@\s]+/?", value) is None:
-        raise InvalidField("is not the URL of a host", remedy="write https://host:port, and name a key in secretRef")
+        raise InvalidField(
+            "must be an http or https URL without a path or credentials",
+            remedy="use https://host:port, and put the credentials in secretRef",
+        )
     return check_web_url(value)
 
 
@@ -294,8 +301,8 @@ class ObjectStoreSpec:
         str,
         matching(
             "[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]",
-            "is not the name of a bucket",
-            "use 3 to 63 of a-z 0-9 - .",
+            "is not a valid bucket name",
+            "use 3 to 63 lower-case letters, digits, '-' or '.'",
             minLength=3,
             maxLength=63,
             pattern="^[a-z0-9][a-z0-9.-]*[a-z0-9]$",
@@ -307,7 +314,7 @@ class ObjectStoreSpec:
         redacted(text(2048, _check_endpoint_url)),
         Rule(
             r"self.matches(r'^(?i:https?)://[^/@\s]+/?$')",
-            "must be an http or https URL of a host, without credentials",
+            "must be an http or https URL without a path or credentials",
         ),
     ] = ""
     #: Region of the bucket. Defaults to the region in the endpoint's host name, or otherwise to us-east-1.
@@ -411,7 +418,7 @@ class StorageSpec:
 
     def __post_init__(self) -> None:
         if self.prune_to_bucket and not (self.object_store and self.object_store.secret_ref):
-            remedy = "name the bucket and its Secret, or remove pruneToBucket"
+            remedy = "set objectStore.bucket and objectStore.secretRef, or remove pruneToBucket"
             raise InvalidField("requires objectStore with a secretRef", field="pruneToBucket", remedy=remedy)
 
 
@@ -432,7 +439,7 @@ class ObserverServiceSpec(ServiceSpec):
     RULES: ClassVar = (
         Rule(
             "!has(self.port) || !has(self.peerPort) || self.port != self.peerPort",
-            "port and peerPort are the same: choose two different ports",
+            "port and peerPort must differ: choose two different ports",
             ".peerPort",
         ),
     )
@@ -443,7 +450,7 @@ class ObserverServiceSpec(ServiceSpec):
     def __post_init__(self) -> None:
         if self.peer_port == self.port:
             raise InvalidField(
-                "is the port for HTTP too", field="peerPort", value=self.peer_port, remedy="choose two different ports"
+                "must differ from port", field="peerPort", value=self.peer_port, remedy="choose two different ports"
             )
 
 
@@ -470,7 +477,11 @@ class FollowerSpec:
     )
 
 
-_host_name = matching("[a-z0-9]([-.a-z0-9]*[a-z0-9])?", "is not the name of a host", "use a-z 0-9 - . without a port")
+_host_name = matching(
+    "[a-z0-9]([-.a-z0-9]*[a-z0-9])?",
+    "is not a valid host name",
+    "use lower-case letters, digits, '-' and '.', without a port",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -485,8 +496,8 @@ class GatewaySpec(FollowerSpec):
     actions_per_agent: Annotated[int, integer(1, MAX_RATE), NoServerDefault()] = 0
     #: Serve the web UI at the root path of each gateway. Defaults to true.
     page: Annotated[bool, NoServerDefault()] = True
-    #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs on one
-    #: machine, such as aurora.test. On Kubernetes, the gateway accepts every host name.
+    #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs locally
+    #: under `agentworld up`, such as aurora.test. On Kubernetes, the gateway accepts every host name.
     hosts: Annotated[tuple[str, ...], unique_strings(_host_name, 16), NoServerDefault()] = ()
 
 
@@ -508,7 +519,7 @@ class NetworkSpec:
     port: Annotated[
         int,
         integer(1024, 65_535),
-        Rule("self != 8080", "8080 is the port of the node's HTTP server: use another, such as 4001"),
+        Rule("self != 8080", "port 8080 is reserved for the node's HTTP server: use another port, such as 4001"),
     ] = 4001
     #: Interval at which a node announces again to its peers which blocks, snapshot and membership directories it can
     #: serve.
@@ -532,7 +543,10 @@ class NetworkSpec:
     def __post_init__(self) -> None:
         if self.port == 8080:
             raise InvalidField(
-                "is the port of the node's HTTP server", field="port", value=8080, remedy="use another, such as 4001"
+                "is reserved for the node's HTTP server",
+                field="port",
+                value=8080,
+                remedy="use another port, such as 4001",
             )
 
 
@@ -551,7 +565,7 @@ class GovernanceSpec:
     RULES: ClassVar = (
         Rule(
             "self.threshold <= (has(self.keys) && size(self.keys) > 0 ? size(self.keys) : 1)",
-            "threshold exceeds the number of governance keys: nothing could ever be signed",
+            "threshold must not exceed the number of governance keys, or no change could ever be approved",
         ),
     )
 
@@ -568,10 +582,10 @@ class GovernanceSpec:
         max_threshold = max(len(self.keys), 1)
         if self.threshold > max_threshold:
             raise InvalidField(
-                "asks for more signatures than there are keys",
+                "must not exceed the number of governance keys",
                 field="threshold",
                 value=self.threshold,
-                remedy=f"use at most {max_threshold}, or name more keys in governance.keys",
+                remedy=f"use at most {max_threshold}, or add keys to governance.keys",
             )
 
 
@@ -612,7 +626,7 @@ class UpdateStrategySpec:
     """How and when pods are replaced after an edit of the spec, or after the operator's default image has changed."""
 
     #: Update strategy for validators. RollingUpdate replaces them one at a time, waits for each to vote again, and
-    #: replaces the sequencer last. OnDelete replaces a validator only when you delete its pod.
+    #: replaces the leader last. OnDelete replaces a validator only when you delete its pod.
     type: Annotated[str, choice("RollingUpdate", "OnDelete")] = "RollingUpdate"
     pause: bool = False  #: Pause all pod replacements, including those of gateways and observers.
     #: Daily window in which pods may be replaced. If omitted, they may be replaced at any time.
@@ -628,8 +642,8 @@ class WorldSpec:
         str,
         identifier,
         Immutable(
-            "worldId cannot be changed: it is part of every signature",
-            "make another World instead",
+            "worldId cannot be changed, because it is part of every signature",
+            "create a new World instead",
             ID_UNCHANGED_RULE,
         ),
     ] = ""
@@ -645,8 +659,8 @@ class WorldSpec:
             "!(has(oldSelf.status) && (has(oldSelf.status.genesisHash) || (has(oldSelf.status.conditions)"
             " && oldSelf.status.conditions.exists(c, c.type == 'Initialized' && c.status == 'True'))))"
             " || self.{path} == oldSelf.{path}",
-            "genesis cannot be changed once the world is initialized: every block hangs on it; change modules by"
-            " proposals, or make another World instead",
+            "genesis cannot be changed once the world is initialized, because every block depends on it: change modules"
+            " through proposals, or create a new World instead",
         ),
     ] = GenesisSpec()
     #: Join a shared world, which several parties run together, instead of creating a genesis. The name of this resource
@@ -659,27 +673,29 @@ class WorldSpec:
             "!has(oldSelf.status) || !has(oldSelf.status.genesisHash) || (has(self.{path}) == has(oldSelf.{path})"
             " && (!has(self.{path}) || (has(self.{path}.genesisHash)"
             " && self.{path}.genesisHash == oldSelf.status.genesisHash)))",
-            "join cannot be added, removed or given another genesisHash once the world is initialized: make another"
-            " World instead",
+            "join cannot be added or removed, and its genesisHash cannot be changed, once the world is initialized:"
+            " create a new World instead",
         ),
         Rule(
             "!has(self.{path}) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules),"
             " has(self.spec.genesis.beat), has(self.spec.genesis.state), has(self.spec.genesis.rules),"
             " has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.parameters)].exists(given, given)",
-            "a party makes no genesis: remove spec.genesis; agentworld found takes it for all",
+            "spec.genesis cannot be combined with spec.join: remove spec.genesis, and pass it to `agentworld bootstrap"
+            " -f`, which creates the genesis for all parties",
         ),
         Rule(
             "!has(self.{path}) || !has(self.spec.restore)"
             " || !(has(self.spec.restore.height) || self.spec.restore.newKeys)",
-            "one party cannot take the world back to a height or give it new keys: remove that from spec.restore",
+            "a single party cannot roll back a shared world or replace its keys: remove height and newKeys from"
+            " spec.restore",
         ),
     ] = None
     validators: ValidatorsSpec = ValidatorsSpec()  #: Validators that the operator creates for the world.
     consensus: ConsensusSpec = ConsensusSpec()  #: Fault model of the consensus, and the size and rate of blocks.
     #: Limits of the mempool, in which each node keeps the actions that are waiting for a block.
     mempool: MempoolSpec = MempoolSpec()
-    #: Lease timings of the sequencer, the validator that orders actions (also called the writer). They determine how
-    #: quickly another validator takes over when it fails, and must satisfy leaseDuration > renewDeadline > retryPeriod
+    #: Leader election timings. The leader is the validator that orders actions. These timings determine how quickly
+    #: another validator takes over when the leader fails, and must satisfy leaseDuration > renewDeadline > retryPeriod
     #: x 1.2.
     sequencer: SequencerSpec = SequencerSpec()
     #: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
@@ -696,7 +712,7 @@ class WorldSpec:
     observers: ObserversSpec = ObserversSpec()
     network: NetworkSpec = NetworkSpec()  #: Peer-to-peer network between the nodes.
     logging: Annotated[LoggingSpec, NoServerDefault()] = LoggingSpec()  #: Logging settings of the nodes.
-    #: Comparison of the validators' lists of revoked keys, and the delivery of all alerts.
+    #: Revocation reconciliation, which compares the validators' lists of revoked keys, and the delivery of all alerts.
     revocation: RevocationSpec = dataclasses.field(default_factory=RevocationSpec)
     #: Replay of dead letters, which are alerts that could not be delivered.
     replay: RedeliverySpec = dataclasses.field(default_factory=RedeliverySpec)
@@ -712,10 +728,10 @@ class WorldSpec:
 
     def __post_init__(self) -> None:
         if self.join is not None and self.genesis != GenesisSpec():
-            remedy = "remove it; `agentworld found -f` takes it for all"
-            raise InvalidField("a party makes no genesis", field="genesis", remedy=remedy)
+            remedy = "remove it, and pass it to `agentworld bootstrap -f`, which creates the genesis for all parties"
+            raise InvalidField("cannot be combined with spec.join", field="genesis", remedy=remedy)
         if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
-            message = "one party cannot take the world back to a height or give it new keys"
+            message = "a single party cannot roll back a shared world or replace its keys"
             raise InvalidField(message, field="restore", remedy="remove height and newKeys")
 
     @property

@@ -135,9 +135,9 @@ def _load_initial_state(
         return source.files[key], import_fork_state(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
     except AgentWorldError as error:
         raise InvalidField(
-            f"holds no state that a world can begin with: {error}",
+            f"is not a valid initial state for a fork: {error}",
             field=f"{_STATE_FIELD}: {source.description}, {key}",
-            remedy="give the file that `agentworld fork` has made",
+            remedy="use the file that `agentworld fork` created",
         ) from error
 
 
@@ -153,10 +153,10 @@ def _load_module(
     code, manifest_field = source.files[key], f"{field}.artifact: {source.description}, {manifest_key}"
     check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.description}, {key}")
     if len(source.files[manifest_key]) > MAX_MANIFEST_BYTES:
-        raise InvalidField(f"has more than {MAX_MANIFEST_BYTES} bytes: no manifest is that large", field=manifest_field)
+        raise InvalidField(f"exceeds the size limit of {MAX_MANIFEST_BYTES} bytes for a manifest", field=manifest_field)
     document = read_json(source.files[manifest_key], manifest_field)
     if not isinstance(document, dict):
-        raise InvalidField("must be a map", field=manifest_field, value=type(document).__name__)
+        raise InvalidField("must be a JSON object", field=manifest_field, value=type(document).__name__)
     document = {"wasm_hash": content_id(code), **document}
     manifest = parse_manifest(document, manifest_field)
     for path, expected, actual in (
@@ -164,16 +164,16 @@ def _load_module(
         ("version", spec.version, manifest.version),
     ):
         if expected != actual:
-            message = f"is not what the manifest says ({source.description}, {manifest_key}): {actual}"
+            message = f"does not match the module's manifest ({source.description}, {manifest_key}), which has {actual}"
             raise InvalidField(
-                message, field=f"{field}.{path}", value=expected, remedy=f"write {actual}, or mend the manifest"
+                message, field=f"{field}.{path}", value=expected, remedy=f"use {actual}, or correct the manifest"
             )
     if manifest.wasm_hash != content_id(code):
         raise InvalidField(
-            f"is not the code in {key}, which has {content_id(code)}",
+            f"does not match the code in {key}, whose hash is {content_id(code)}",
             field=f"{manifest_field}: wasm_hash",
             value=manifest.wasm_hash,
-            remedy="give the code that the manifest names, or leave wasm_hash out",
+            remedy="supply the code that matches the manifest, or remove wasm_hash",
         )
     return genesis_module(document, code)
 
@@ -190,19 +190,19 @@ def _locate_artifact(
     if source is None:
         files = [key] if field == _STATE_FIELD else [key, MANIFEST_KEY]
         raise InvalidField(
-            "there is no such ConfigMap",
+            "refers to a ConfigMap that does not exist",
             field=f"{field}.configMapKeyRef.name",
             value=name,
-            remedy=f"make it: kubectl create configmap {name} {' '.join(f'--from-file={file}' for file in files)}"
-            f" (on one machine a folder {name} beside the World's manifest will do)",
+            remedy=f"create it: kubectl create configmap {name} {' '.join(f'--from-file={file}' for file in files)}"
+            f" (for a local world, create a directory named {name} next to the World's manifest)",
         )
     if key not in source.files:
         keys = ", ".join(sorted(source.files)[:8]) or "nothing"
         raise InvalidField(
-            f"is not in {source.description}, which holds {keys}",
+            f"was not found in {source.description}, which contains {keys}",
             field=f"{field}.configMapKeyRef.key",
             value=key,
-            remedy="name the key that holds the code, or add it",
+            remedy="use the key that holds the code, or add the missing key",
         )
     return source, key
 
@@ -214,11 +214,11 @@ def _find_blob(blob: str, field: str, sources: Sequence[ArtifactSource]) -> tupl
             if content_id(data) == blob:
                 return source, key
     raise InvalidField(
-        f"nothing has this content id in {len(sources)} places that were searched",
+        f"no file with this content id was found (locations searched: {len(sources)})",
         field=field,
         value=blob,
-        remedy=f"label the ConfigMap that holds the code {ARTIFACT_LABEL}=true (on one machine put the file beside the"
-        " World's manifest), or name it by configMapKeyRef",
+        remedy=f"add the label {ARTIFACT_LABEL}=true to the ConfigMap that holds the code (for a local world, put the"
+        " file next to the World's manifest), or use configMapKeyRef",
     )
 
 
@@ -232,7 +232,7 @@ def _find_manifest_key(source: ArtifactSource, key: str, field: str) -> str:
         if name in source.files and name != key:
             return name
     raise InvalidField(
-        f"has no manifest beside it in {source.description}",
+        f"has no module manifest in {source.description}",
         field=field,
         value=key,
         remedy=f"add the module's manifest as {MANIFEST_KEY} or {specific_key}",

@@ -41,18 +41,22 @@ def build_genesis(
     if topology.problems:
         raise topology.problems[0]
     if topology.party:
-        raise InvalidField("a party makes no genesis", field="spec.join")
+        raise InvalidField("a party of a shared world cannot create a genesis", field="spec.join")
     for node in topology.members:
         if node.name not in peer_ids:
-            raise InvalidField("has no identity yet", field="peer_ids", value=node.name)
+            raise InvalidField("a validator has no network identity yet", field="peer_ids", value=node.name)
     for name in (*topology.governance_keys, *(node.key for node in topology.members)):
         if name not in keys:
-            raise InvalidField("has no key yet", field="keys", value=name)
+            raise InvalidField("a MembershipKey has no key yet", field="keys", value=name)
     members = [build_member(node, peer_ids[node.name], (keys[node.key],)) for node in topology.members]
     spec = topology.world.spec
     module_entries, state = split_modules(modules)
     if len(module_entries) != len(spec.genesis.modules) or bool(state) != bool(spec.genesis.state):
-        raise InvalidField("are not resolved", field="spec.genesis.modules", value=len(spec.genesis.modules))
+        raise InvalidField(
+            "the modules or the initial state have not been resolved",
+            field="spec.genesis.modules",
+            value=len(spec.genesis.modules),
+        )
     directory = first_directory(
         spec.world_id,
         members,
@@ -86,7 +90,12 @@ def build_shared_genesis(
     names = [card.party for card in cards]
     for name in names:
         if names.count(name) > 1:
-            raise InvalidField("two cards have this name", field="CARD", value=name, remedy="give each party's once")
+            raise InvalidField(
+                "two cards have the same party name",
+                field="CARD",
+                value=name,
+                remedy="pass each party's card only once",
+            )
     directory = first_directory(
         world.spec.world_id,
         [member for card in cards for member in card.members],
@@ -118,8 +127,8 @@ def check_founded_together(genesis: Genesis) -> None:
     Signatures are not verified, so the genesis may still be unsigned.
     """
     if not is_shared(genesis.directory) or not genesis.parameters.leaseless:
-        message = "belongs to one home, whose keys can sign another history under the same genesis hash"
-        remedy = "follow it with `agentworld observe`, or found a world together: `agentworld found`"
+        message = "is not a shared world, so its owner alone could sign another history under the same genesis hash"
+        remedy = "follow it with `agentworld observe`, or create a shared world with `agentworld bootstrap`"
         raise InvalidField(message, field="world", value=genesis.world_id, remedy=remedy)
     check_party_limits(genesis.directory)
 
@@ -131,10 +140,10 @@ def check_shared_genesis(genesis: Genesis, *, world_id: str, pinned: str) -> Non
     party can decide alone. Raises HashMismatch, WrongWorld or another AgentWorldError otherwise.
     """
     if genesis_hash(genesis) != pinned:
-        message = f"the genesis that is there is another one, {genesis_hash(genesis)}"
+        message = f"does not match the genesis that was found, whose hash is {genesis_hash(genesis)}"
         raise HashMismatch(message, field="spec.join.genesisHash", value=pinned, remedy="ask for the invitation again")
     if genesis.world_id != world_id:
-        message = "is not the world of spec.join.genesisHash"
+        message = "does not match the world that spec.join.genesisHash identifies"
         raise WrongWorld(message, field="spec.worldId", value=world_id, remedy=f"use {genesis.world_id}")
     check_genesis(genesis)
     check_founded_together(genesis)
@@ -155,7 +164,7 @@ def sign_genesis(genesis: Genesis, signers: Iterable[Signer]) -> Genesis:
     count = len([signer for signer in signers if signer.key_id in governance_key_ids])
     if count < genesis.directory.governance_threshold:
         raise InvalidField(
-            "has fewer governance signers than its threshold",
+            "the genesis has fewer governance signers than the threshold requires",
             field="governance",
             value=count,
             remedy=f"sign with {genesis.directory.governance_threshold} of the governance keys",

@@ -29,25 +29,25 @@ def check_change(
     ``spec.revoked`` that match no key. Raises ValueError if the two resources differ in kind or name.
     """
     if type(old) is not type(new) or old.name != new.name:
-        raise ValueError("the old and the new manifest are of different objects")
+        raise ValueError("the old and the new manifest describe different objects")
     old_values, new_values = changed_fields(old.spec, new.spec), changed_fields(new.spec, old.spec)
     violations = []
     for path, immutable in marked_fields(type(old.spec), Immutable):
         if path in new_values:
-            revert = f"leave {old_values[path]}" if old_values[path] else "remove it"
+            revert = f"keep the value {old_values[path]}" if old_values[path] else "remove it"
             remedy = f"{revert}, or {immutable.remedy}"
             violations.append(InvalidField(immutable.reason, field=path, value=new_values[path] or None, remedy=remedy))
     for path in ("spec.validators.template.storage.size", "spec.storage.size"):
         if path in new_values and (parse_quantity(new_values[path]) or 0) < (parse_quantity(old_values[path]) or 0):
-            remedy = f"keep {old_values[path]} or make it larger"
+            remedy = f"keep {old_values[path]} or increase it"
             violations.append(InvalidField("a volume cannot shrink", field=path, value=new_values[path], remedy=remedy))
     if settled and any(path.startswith("spec.genesis") for path in new_values):
         violations.append(
             InvalidField(
-                "genesis cannot be changed once the world is initialized: every block hangs on it",
+                "genesis cannot be changed once the world is initialized, because every block depends on it",
                 field="spec.genesis",
-                remedy="leave it as it was and change modules by proposals (agentworld module publish), or make another"
-                " World instead",
+                remedy="revert the edit and change modules through proposals (`agentworld module publish`), or create"
+                " a new World instead",
             )
         )
     if (
@@ -56,8 +56,10 @@ def check_change(
         and isinstance(new, World)
         and _joined_genesis_hash(old) != _joined_genesis_hash(new)
     ):
-        message = "join cannot be added, removed or given another genesisHash once the world is initialized"
-        violations.append(InvalidField(message, field="spec.join", remedy="leave it as it was, or make another World"))
+        message = (
+            "join cannot be added or removed, and its genesisHash cannot be changed, once the world is initialized"
+        )
+        violations.append(InvalidField(message, field="spec.join", remedy="revert the edit, or create a new World"))
     if isinstance(old, Validator) and isinstance(new, Validator):
         violations += new.spec.edit_violations(old.spec)
     if isinstance(old, MembershipKey) and isinstance(new, MembershipKey):

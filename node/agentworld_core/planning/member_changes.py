@@ -62,7 +62,7 @@ def plan_members(
     by_id = {item.member.member_id: item.member for item in wanted}
     unwanted = tuple(member.member_id for member in current.members if member.member_id not in by_id)
     if not wanted:
-        message = "a world keeps at least one member; to stop it, set spec.hibernated"
+        message = "a world must keep at least one validator; to stop the world, set spec.hibernated"
         return RefusedChange("LastMember", message, unwanted)
     leaving = unwanted if force else _next_to_leave(current, unwanted, present)
     if unwanted and not leaving:
@@ -102,8 +102,10 @@ def explain_missing_quorum(directory: Directory, *, present: Collection[str]) ->
     absent = [member.member_id for member in directory.members if member.member_id not in present]
     needed, total = quorum_weight(directory), total_weight(directory)
     are, them = ("is", "it") if len(absent) == 1 else ("are", "them")
-    message = f"weight {needed} of {total} would have to vote then, and {', '.join(absent)} {are} away or behind"
-    return f"{message}; bring {them} back first, or have {them} leave instead"
+    return (
+        f"the quorum would then require a voting weight of {needed} out of {total}, but {', '.join(absent)} {are}"
+        f" unreachable or not in sync; bring {them} back first, or remove {them} instead"
+    )
 
 
 def _update_member(member: Member, wanted: Member) -> Member:
@@ -136,8 +138,10 @@ def explain_too_many_leaving(current: Directory, leaving: Collection[str]) -> st
         batch = _next_to_leave(current, leaving)
         if not batch:
             needed, total = quorum_weight(current), total_weight(current)
-            message = f"a quorum takes weight {needed} of {total} then, and needs each of them"
-            return f"{message}; keep {', '.join(sorted(leaving))}, or force it"
+            message = (
+                f"the quorum would require a voting weight of {needed} out of {total}, so no validator can be spared"
+            )
+            return f"{message}; keep {', '.join(sorted(leaving))}, or force the removal"
         current = dataclasses.replace(
             current, members=tuple(member for member in current.members if member.member_id not in batch)
         )

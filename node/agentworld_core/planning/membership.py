@@ -394,7 +394,7 @@ def _protocol_upgrade_blocker(inputs: MembershipInputs) -> RefusedChange | None:
         return None
     message = (
         f"spec.governance.rules: {', '.join(unsupported)} must first support protocol version {wanted}."
-        " Start the validators that do not run, and upgrade those that run an older release"
+        " Start any stopped validators, and upgrade any validators that run an older release"
     )
     return RefusedChange(OLDER_NODES, message, ("the protocol version",), "may not change")
 

@@ -104,7 +104,7 @@ def plan_revocations(
         if not request.forced and key_id in governance_ids and not is_shared(directory):
             problem = _explain_governance_loss(directory, key_id, revoked)
         if len(sign) >= capacity:
-            refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_ROTATE_INSTEAD}"
+            refused[key_id] = f"the limit of {MAX_REVOKED} revoked keys has been reached; {_ROTATE_INSTEAD}"
         elif problem:
             refused[key_id] = problem
         elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):
@@ -123,7 +123,9 @@ def plan_revocations(
     )
 
 
-_ROTATE_INSTEAD = "raise spec.generation of the MembershipKey instead: when its overlap is over, nothing trusts the key"
+_ROTATE_INSTEAD = (
+    "increment spec.generation of the MembershipKey instead, so that nodes stop trusting the key when the overlap ends"
+)
 
 
 def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collection[str]) -> str:
@@ -131,7 +133,7 @@ def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collect
     try:
         check_governance_remains(directory, key_id, revoked_key_ids=revoked)
     except StateMismatch as error:
-        return f"{error.message}; raise spec.generation of the governance key first"
+        return f"{error.message}; increment spec.generation of the governance key first"
     return ""
 
 

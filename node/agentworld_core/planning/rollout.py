@@ -84,7 +84,7 @@ def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | 
     """
     if strategy.pause:
         return RolloutStep(
-            held=True, wait_reason="spec.updateStrategy.pause is set; they are replaced once it is false"
+            held=True, wait_reason="spec.updateStrategy.pause is true; the rollout continues when you set it to false"
         )
     window = strategy.window
     if window is None:
@@ -92,7 +92,7 @@ def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | 
     opens_ms = window.next_open_ms(now_ms)
     if opens_ms == now_ms:
         return None
-    message = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"
+    message = f"spec.updateStrategy.window is closed; the rollout continues at {window.start} UTC"
     return RolloutStep(held=True, wait_reason=message, until_ms=opens_ms)
 
 
@@ -103,7 +103,7 @@ def validator_rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> Roll
     """
     held = rollout_hold(strategy, now_ms=now_ms)
     if held is None and strategy.type == "OnDelete":
-        message = "spec.updateStrategy.type is OnDelete; each is replaced when you delete its pod"
+        message = "spec.updateStrategy.type is OnDelete; each validator is replaced when you delete its pod"
         return RolloutStep(held=True, wait_reason=message)
     return held
 
@@ -174,12 +174,16 @@ def wait_for_other_parties(
     # If no member is down, proceed even if the quorum needs all of them, as with three parties. Waiting would not help,
     # and the world only pauses briefly for each replacement.
     if absent and not is_quorum(directory, [name for name in present if name != member_id]):
-        return RolloutStep(wait_reason=f"the quorum needs {member_id} while others are away: {', '.join(absent)}")
+        message = f"the quorum needs {member_id} while other validators are unavailable: {', '.join(absent)}"
+        return RolloutStep(wait_reason=message)
     cycle_ms = PARTY_TURN_MS * len(party_order)
     since_turn_start_ms = (now_ms - PARTY_TURN_MS * party_order.index(party_of_id(member_id))) % cycle_ms
     if since_turn_start_ms < _PARTY_START_WINDOW_MS:
         return None
-    message = f"parties take turns, and that of {party_of_id(member_id)} comes every {cycle_ms // 60_000} minutes"
+    message = (
+        f"the parties take turns replacing validators, and party {party_of_id(member_id)} has its turn every"
+        f" {cycle_ms // 60_000} minutes"
+    )
     return RolloutStep(wait_reason=message, until_ms=now_ms - since_turn_start_ms + cycle_ms)
 
 
@@ -193,7 +197,7 @@ def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: Rollou
     for node in nodes:
         unconnected = [name for name in node.unconnected_peers if candidate.name not in (node.name, name)]
         if unconnected:
-            return f"{node.name} has yet to meet {', '.join(unconnected)}"
+            return f"{node.name} is not yet connected to {', '.join(unconnected)}"
     return ""
 
 

@@ -170,11 +170,11 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
     if voters and tolerates == 0 and world.spec.join is None:
         needed = 4 if world.spec.consensus.fault_model == "Byzantine" else 3
         warnings.append(
-            f"the world stops when {'one of its validators' if len(voters) > 1 else 'its only validator'} is lost;"
-            f" use at least {needed} of equal weight"
+            f"the world stops if {'one of its validators' if len(voters) > 1 else 'its only validator'} fails;"
+            f" use at least {needed} validators of equal weight"
         )
     warnings += [
-        f"MembershipKey {key.name} names Validator {key.spec.validator}, which does not exist"
+        f"MembershipKey {key.name} refers to Validator {key.spec.validator}, which does not exist"
         for key in all_keys
         if key.spec.purpose == "Validator" and key.spec.validator not in names
     ]
@@ -297,7 +297,7 @@ def reserved_name_error(world: World, validator: Validator) -> InvalidField | No
     if not re.fullmatch(f"peers|settings|{followers}", validator.name):
         return None
     return InvalidField(
-        "is taken by gateways, observers or files of the World",
+        "is reserved for the World's gateways, observers or files",
         field="metadata.name",
         value=validator.name,
         remedy="give the Validator another name",
@@ -357,41 +357,41 @@ def _key_problems(world: World, validators: list[Validator], keys: list[Membersh
         owner = owners.setdefault(public_keys.get(name, name), name)
         if owner != name:
             yield InvalidField(
-                f"has the same public key as {owner}, and one person is one signature",
+                f"has the same public key as {owner}, and a key counts as only one signature",
                 field="spec.governance.keys",
                 value=name,
-                remedy="write the public key of another person, or remove the name",
+                remedy="use the public key of a different key holder, or remove the name from the list",
             )
         if name not in purposes:
             yield InvalidField(
-                "names a MembershipKey that does not exist",
+                "refers to a MembershipKey that does not exist",
                 field="spec.governance.keys",
                 value=name,
-                remedy="apply it with purpose Governance, or remove the name",
+                remedy="create it with purpose Governance, or remove the name from the list",
             )
         elif purposes[name] != "Governance":
             yield InvalidField(
-                "names a MembershipKey of another purpose",
+                "refers to a MembershipKey whose purpose is not Governance",
                 field="spec.governance.keys",
                 value=name,
-                remedy="name a MembershipKey with purpose Governance",
+                remedy="use a MembershipKey with purpose Governance",
             )
     for validator in validators:
         matching = [key for key in keys if key.spec.validator == validator.name]
         user_created = [key.name for key in matching if key.metadata.labels.get(IMPLIED_LABEL) != "true"]
         if not matching:
             yield InvalidField(
-                "is a MembershipKey for something else",
+                "is already the name of an unrelated MembershipKey",
                 field="metadata.name",
                 value=validator.name,
-                remedy=f"rename it: Validator {validator.name} needs this name for its own key",
+                remedy=f"rename that MembershipKey, because Validator {validator.name} needs this name for its own key",
             )
         if len(user_created) > 1:
             yield InvalidField(
-                "is named by more than one MembershipKey",
+                "more than one MembershipKey refers to this Validator",
                 field="spec.validator",
                 value=validator.name,
-                remedy=f"keep one of {', '.join(sorted(user_created))}",
+                remedy=f"keep only one of {', '.join(sorted(user_created))}",
             )
 
 
@@ -428,12 +428,18 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
         return
     for node in nodes:
         if node.votes and party_of_id(node.node_id) != world.name:
-            remedy = f"use {world.name}-NUMBER: a party runs its own validators alone"
-            yield InvalidField("is no id of this party", field="spec.validatorId", value=node.node_id, remedy=remedy)
+            remedy = f"use {world.name}-NUMBER, because a party can run only its own validators"
+            yield InvalidField(
+                "does not belong to this party", field="spec.validatorId", value=node.node_id, remedy=remedy
+            )
     names = governance_key_names(world)
     if len(names) > 1 or any(key.spec.public_key for key in keys if key.name in names):
-        message = "a party has one governance key, which its home keeps: it signs the rotations of all with it"
-        yield InvalidField(message, field="spec.governance.keys", remedy="name one without publicKey, or none")
+        message = (
+            "a party must have a single governance key that is not offline, because its control plane uses that key to"
+            " sign the key rotations of all parties"
+        )
+        remedy = "list one MembershipKey without publicKey, or leave the list empty"
+        yield InvalidField(message, field="spec.governance.keys", remedy=remedy)
 
 
 def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:
@@ -444,12 +450,12 @@ def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField
             "leaves the world without validators",
             field="spec.validators.replicas",
             value=0,
-            remedy="set it to 1 or more, or apply Validators that name this world; spec.hibernated: true stops all pods"
-            " and keeps the data",
+            remedy="set it to 1 or more, or create Validators for this World. To stop all pods and keep their data,"
+            " set spec.hibernated to true",
         )
     if count > MAX_MEMBERS:
         yield InvalidField(
-            "makes more members than a directory holds",
+            "results in more validators than the membership directory can hold",
             field="spec.validators.replicas",
             value=count,
             remedy=f"use at most {MAX_MEMBERS}",
@@ -459,16 +465,16 @@ def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField
     for name in [node.name for node in nodes]:
         if name in lease_names or name.startswith(f"{world.name}-replay-"):
             yield InvalidField(
-                "is the name of a Lease of the world", field="metadata.name", value=name, remedy="rename it"
+                "is reserved for a Lease of the World", field="metadata.name", value=name, remedy="use another name"
             )
     ids = [node.node_id for node in nodes]
     for node_id in sorted(dict.fromkeys(ids)):
         if ids.count(node_id) > 1:
             yield InvalidField(
-                "is the id of more than one node",
+                "is used by more than one node",
                 field="spec.validatorId",
                 value=node_id,
-                remedy="give each Validator of a world an id of its own",
+                remedy="give each Validator of the World a unique id",
             )
 
 

@@ -1,0 +1,140 @@
+"""Generate the field tables of docs/reference/custom-resources.md from the schemas of the CRDs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from agentworld_core.manifests.fields import fields_of
+from agentworld_core.manifests.pod_template import ValidatorTemplate
+from agentworld_core.manifests.resources import Validator
+from reference.crds import COMMAND, DURATION_HINT, KINDS, VALIDATIONS, Kind, object_schema, spec_schema
+from reference.markdown import table
+from wirespec.files import ROOT, with_sections
+
+PAGE = ROOT / "docs/reference/custom-resources.md"
+
+# The tables omit the subfields of standard Kubernetes types, and of the pod template, which has its own table.
+COLLAPSED_FIELDS = ("affinity", "tolerations", "topologySpreadConstraints", "resources", "template")
+
+Schema = dict[str, Any]
+
+
+def outputs() -> dict[Path, bytes]:
+    """Return the expected content of the page, by path."""
+    sections = {"template": _field_table(list(_walk(object_schema(ValidatorTemplate, "", []), "")))}
+    for kind in KINDS:
+        name = kind.spec.__name__
+        sections[f"{name} spec"] = _describe_object(name, _own_spec_schema(kind), "spec")
+        sections[f"{name} status"] = _describe_object(name, object_schema(kind.status, "status", []), "status")
+        sections[f"{name} columns"] = _column_table(kind)
+    return {PAGE: with_sections(PAGE, sections, command=COMMAND)}
+
+
+def _own_spec_schema(kind: Kind) -> Schema:
+    """Return the schema of a kind's spec. For a Validator, omit the fields that it shares with the pod template."""
+    schema = spec_schema(kind, [])
+    if kind.spec is not Validator:
+        return schema
+    shared = fields_of(ValidatorTemplate)
+    return schema | {"properties": {name: field for name, field in schema["properties"].items() if name not in shared}}
+
+
+def _describe_object(kind: str, schema: Schema, path: str) -> str:
+    """Return a table of the simple fields of ``spec`` or ``status``, and a subsection for each nested object."""
+    simple_fields, subsections = [], []
+    for name, field in schema["properties"].items():
+        field_path = f"{path}.{name}"
+        if subfields := list(_walk(field, field_path)):
+            introduction = _describe_field(field_path, field)
+            if "items" in field:
+                introduction += f" The list has at most {field['maxItems']:,} entries."
+            subsections.append(f"#### {kind} `{field_path}`\n\n{introduction}\n\n{_field_table(subfields)}")
+        else:
+            simple_fields.append((field_path, field, name in schema["required"]))
+    return "\n".join([_field_table(simple_fields), *subsections])
+
+
+def _walk(schema: Schema, path: str) -> Iterator[tuple[str, Schema, bool]]:
+    """Yield the path and schema of every field below ``schema``, and whether it is required. Parents come first."""
+    if "items" in schema:
+        schema, path = schema["items"], f"{path}[]"
+    for name, field in schema.get("properties", {}).items():
+        field_path = f"{path}.{name}" if path else name
+        yield field_path, field, name in schema.get("required", ())
+        if name not in COLLAPSED_FIELDS:
+            yield from _walk(field, field_path)
+
+
+def _field_table(fields: list[tuple[str, Schema, bool]]) -> str:
+    """Return a table of fields from ``_walk``. For a status, it omits the defaults and the ranges."""
+    if fields[0][0].startswith("status."):
+        rows = [(f"`{path}`", _describe_type(field), _describe_field(path, field)) for path, field, _ in fields]
+        return table(("Field", "Type", "Description"), rows)
+    return table(
+        ("Field", "Type", "Default", "Description"),
+        [
+            (
+                f"`{path}`",
+                _describe_type(field) + _describe_range(field),
+                "required" if is_required else _describe_default(field),
+                _describe_field(path, field),
+            )
+            for path, field, is_required in fields
+        ],
+    )
+
+
+def _column_table(kind: Kind) -> str:
+    """Return a table of the columns that ``kubectl get`` prints for a kind."""
+    rows = [(f"`{name.upper()}`", "always", description) for name, _, description in kind.columns]
+    rows += [(f"`{name.upper()}`", "with `-o wide`", description) for name, _, description in kind.wide]
+    return table(("Column", "Shown", "Description"), rows)
+
+
+def _describe_field(path: str, schema: Schema) -> str:
+    """Return a field's description as Markdown."""
+    description: str = schema["description"].removesuffix(DURATION_HINT).strip().replace("<", "&lt;")
+    return f"{description} See [Pod template](#pod-template)." if path.endswith(".template") else description
+
+
+def _is_duration(schema: Schema) -> bool:
+    return str(schema.get("description")).endswith(DURATION_HINT)
+
+
+def _describe_type(schema: Schema) -> str:
+    """Return the name of a field's type, or the allowed values of an enumeration."""
+    if "enum" in schema:
+        return ", ".join(f"`{value}`" for value in schema["enum"])
+    if _is_duration(schema):
+        return "duration"
+    if schema.get("format") == "date-time":
+        return "timestamp"
+    if schema["type"] == "array":
+        item = schema["items"]
+        return f"list of {_describe_type(item)}" if "enum" in item else f"list of {item['type']}s"
+    return "map" if "additionalProperties" in schema else str(schema["type"])
+
+
+def _describe_range(schema: Schema) -> str:
+    """Return the limits of a duration, an integer or a list as a suffix for its type. It is empty for other fields."""
+    if _is_duration(schema):
+        bounds = schema[VALIDATIONS][0]["message"].removeprefix("must be between ")
+        return f" ({bounds.replace('and', 'to')})"
+    if schema["type"] == "array":
+        return f" (at most {schema['maxItems']})"
+    if schema["type"] != "integer":
+        return ""
+    if schema["maximum"] >= 2**53 - 1:
+        return f" (at least {schema['minimum']})"
+    return f" ({schema['minimum']} to {schema['maximum']})"
+
+
+def _describe_default(schema: Schema) -> str:
+    """Return the default that the API server applies. It is empty for an object whose fields have defaults."""
+    default = schema.get("default")
+    if default in (None, [], {}) or any("default" in field for field in schema.get("properties", {}).values()):
+        return ""
+    return f"`{default if isinstance(default, str) else json.dumps(default)}`"
