@@ -185,5 +185,5 @@ def _check_safe_integers(value: Value, path: str) -> None:
         for index, item in enumerate(value):
             _check_safe_integers(item, f"{path}[{index}]")
     elif isinstance(value, int) and not -_MAX_SAFE_INTEGER <= value <= _MAX_SAFE_INTEGER:
-        message = "is beyond 2^53-1, and programs whose numbers are doubles, as in JavaScript, would read another one"
-        raise InvalidField(message, field=path[:200], value=value, remedy="send it as text")
+        message = "is outside the safe integer range of ±(2^53-1), so JavaScript clients would read a different number"
+        raise InvalidField(message, field=path[:200], value=value, remedy="send it as a string")

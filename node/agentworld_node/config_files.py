@@ -33,7 +33,7 @@ def read_genesis(path: Path) -> Genesis:
         return decode(Genesis, path.read_bytes(), limit=GENESIS_LIMIT)
     except FileNotFoundError as error:
         raise NotFound(
-            "there is no such file", field="genesis_file", value=path, remedy="name the file that holds the genesis"
+            "file not found", field="genesis_file", value=path, remedy="specify the path of the genesis file"
         ) from error
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field="genesis_file", value=path) from error
@@ -116,7 +116,7 @@ class WatchedFile(Generic[T]):
         except AgentWorldError as error:
             problem = str(error)
         if problem and problem != self._problem:
-            log.warning("%s changes nothing: %s", self._path.name, problem)
+            log.warning("ignoring the change to %s: %s", self._path.name, problem)
         self._problem = problem
         self._version = () if problem else version  # after an error, read the file again even if it is unchanged
 

@@ -104,7 +104,7 @@ class KeyDir:
         changed = (loaded.generations, loaded.active_key_id) != (self.keys.generations, self.keys.active_key_id)
         for problem in loaded.problems:
             if problem not in self.keys.problems:
-                log.warning("key folder: %s", problem)
+                log.warning("key directory: %s", problem)
         self.keys = loaded
         return changed
 
@@ -131,8 +131,8 @@ class KeyDir:
             # A newer key on disk is no cause for alarm: a rotation has finished, and this node has not seen it yet.
             if generation > max(loaded.generations.values(), default=0):
                 message = (
-                    f"key {key_id} of generation {generation} is gone from the key folder, and this process alone has"
-                    " it: restore it before the node stops"
+                    f"key {key_id} of generation {generation} is missing from the key directory and exists only in "
+                    "this process's memory. Restore the key file before the node stops"
                 )
                 problems += (message,)
         return KeySet(
@@ -152,7 +152,9 @@ class KeyDir:
             return KeySet(problems=(f"{self._folder}: {error.strerror}",))
         except OSError as error:
             # The keys still exist. A temporary read error must not stop this node from signing.
-            return dataclasses.replace(self.keys, problems=(f"{self._folder}: {error.strerror}; the keys stay",))
+            return dataclasses.replace(
+                self.keys, problems=(f"{self._folder}: {error.strerror}; keeping the previously loaded keys",)
+            )
         signers: dict[str, Ed25519Signer] = {}
         generations: dict[str, int] = {}
         problems: list[str] = []
@@ -172,7 +174,7 @@ class KeyDir:
             except (FileNotFoundError, InvalidField, UnicodeDecodeError) as error:
                 problems.append(f"{name}: {error}")
             except OSError as error:
-                problems.append(f"{name}: {error.strerror}; what it held stays")
+                problems.append(f"{name}: {error.strerror}; keeping its previously loaded content")
                 if not match:  # the file "active"
                     active = self.keys.active_key_id
                     continue
@@ -181,6 +183,6 @@ class KeyDir:
                 for key_id in previous_ids:
                     signers[key_id], generations[key_id] = self.keys.signers[key_id], generation
         if active and active not in signers:
-            problems.append(f"active: names the key {active}, which is not in the folder")
+            problems.append(f"active: refers to the key {active}, which is not in the key directory")
         self._parsed = parsed
         return KeySet(signers, generations, active, tuple(problems))

@@ -9,75 +9,144 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
 METRICS: dict[str, tuple[str, str]] = {
-    "agentworld_head_height": ("gauge", "Height of the newest committed block"),
-    "agentworld_head_time_seconds": ("gauge", "Time of the newest committed block, seconds since the epoch"),
-    "agentworld_directory_epoch": ("gauge", "Directory epoch in force at the next height"),
-    "agentworld_revoked_keys": ("gauge", "Revoked keys that this node knows"),
-    "agentworld_rotations": ("gauge", "Members whose former signing key still counts beside the next one"),
-    "agentworld_mempool_actions": ("gauge", "Actions that wait for a block"),
-    "agentworld_peers_connected": ("gauge", "Peers with an open connection"),
-    "agentworld_writer": ("gauge", "1 while this node holds the writer lease"),
-    "agentworld_lease_term": ("gauge", "Highest lease term seen"),
-    "agentworld_actions_committed_total": ("counter", "Actions in committed blocks"),
-    "agentworld_blocks_committed_total": ("counter", "Committed blocks"),
-    "agentworld_actions_refused_total": ("counter", "Submitted actions refused, by code"),
+    "agentworld_head_height": ("gauge", "Height of the latest committed block"),
+    "agentworld_head_time_seconds": (
+        "gauge",
+        "Timestamp of the latest committed block, in seconds since the Unix epoch",
+    ),
+    "agentworld_directory_epoch": ("gauge", "Epoch of the membership directory that is active at the next height"),
+    "agentworld_revoked_keys": ("gauge", "Number of revoked keys known to this node"),
+    "agentworld_rotations": (
+        "gauge",
+        "Number of members in a key rotation, whose previous and new signing keys are both valid",
+    ),
+    "agentworld_mempool_actions": ("gauge", "Number of pending actions in the mempool"),
+    "agentworld_peers_connected": ("gauge", "Number of connected peers"),
+    "agentworld_writer": ("gauge", "1 if this node holds the leader lease, otherwise 0"),
+    "agentworld_lease_term": ("gauge", "Highest term of the leader lease that this node has seen"),
+    "agentworld_actions_committed_total": ("counter", "Total number of actions in committed blocks"),
+    "agentworld_blocks_committed_total": ("counter", "Total number of committed blocks"),
+    "agentworld_actions_refused_total": (
+        "counter",
+        "Total number of submitted actions that were rejected, by error code",
+    ),
     "agentworld_block_previews_total": (
         "counter",
-        "Block previews that this validator received from the proposer, by outcome: used or discarded",
+        "Total number of block previews received from the proposer, by outcome (used or discarded)",
     ),
     "agentworld_actions_deferred_total": (
         "counter",
-        "Gossiped actions whose check was deferred, by outcome: committed first, or checked later",
+        (
+            "Total number of gossiped actions whose verification was deferred, by outcome (committed first, or checked "
+            "later)"
+        ),
     ),
-    "agentworld_actions_expired_total": ("counter", "Actions that waited longer than mempool.expiry"),
+    "agentworld_actions_expired_total": (
+        "counter",
+        "Total number of actions dropped after waiting longer than mempool.expiry",
+    ),
     "agentworld_actions_set_aside_total": (
         "counter",
-        "Actions that this node set aside as the proposer, by module and cause (timeout or error)",
+        (
+            "Total number of actions that this node dropped as the proposer because it could not execute them, by "
+            "module and cause (timeout or error)"
+        ),
     ),
     "agentworld_beats_postponed_total": (
         "counter",
-        "Times that this node postponed a beat as the proposer, by module and cause (timeout or error)",
+        (
+            "Total number of beats (periodic timer events) that this node postponed as the proposer, by module and "
+            "cause (timeout or error)"
+        ),
     ),
-    "agentworld_beat_postponed": ("gauge", "1 while the next beat is postponed because it cannot be executed"),
-    "agentworld_writer_step_downs_total": ("counter", "Times that this node released the lease for being too slow"),
-    "agentworld_messages_refused_total": ("counter", "Network messages refused, by topic and code"),
-    "agentworld_http_malformed_total": ("counter", "Connections closed because their request was not HTTP"),
-    "agentworld_http_buffered_bytes": ("gauge", "Bytes of requests and unsent responses held for HTTP clients"),
-    "agentworld_http_evicted_total": ("counter", "HTTP connections reset, by the limit reached: memory or connections"),
-    "agentworld_votes_signed_total": ("counter", "Votes that this node signed"),
-    "agentworld_own_votes_heard_total": ("counter", "Received votes that this node signed but does not have on disk"),
+    "agentworld_beat_postponed": (
+        "gauge",
+        "1 if the next beat is postponed because it cannot be executed, otherwise 0",
+    ),
+    "agentworld_writer_step_downs_total": (
+        "counter",
+        "Total number of times that this node released the leader lease because it built blocks too slowly",
+    ),
+    "agentworld_messages_refused_total": (
+        "counter",
+        "Total number of rejected network messages, by topic and error code",
+    ),
+    "agentworld_http_malformed_total": (
+        "counter",
+        "Total number of connections closed because the request was not valid HTTP",
+    ),
+    "agentworld_http_buffered_bytes": (
+        "gauge",
+        "Bytes of requests and unsent responses that are buffered for HTTP clients",
+    ),
+    "agentworld_http_evicted_total": (
+        "counter",
+        "Total number of HTTP connections reset to enforce a limit, by limit (memory or connections)",
+    ),
+    "agentworld_votes_signed_total": ("counter", "Total number of votes signed by this node"),
+    "agentworld_own_votes_heard_total": (
+        "counter",
+        "Total number of received votes that are signed with this node's key but missing from its vote database",
+    ),
     "agentworld_comparisons_total": (
         "counter",
-        "Comparisons of members' revoked keys with those of this node, by outcome",
+        "Total number of comparisons of this node's revoked keys with another member's, by outcome",
     ),
-    "agentworld_parts_total": ("counter", "Parts of large proposals, by outcome: fetched, refused, wrong or served"),
-    "agentworld_evidence_total": ("counter", "Proofs of conflicting votes found"),
-    "agentworld_evidence": ("gauge", "Proofs of conflicting votes held"),
+    "agentworld_parts_total": (
+        "counter",
+        "Total number of parts of large proposals, by outcome (fetched, refused, wrong or served)",
+    ),
+    "agentworld_evidence_total": ("counter", "Total number of equivocations (conflicting votes) detected"),
+    "agentworld_evidence": ("gauge", "Number of equivocation proofs stored on this node"),
     "agentworld_alerts_total": (
         "counter",
-        "Alerts, once for each sink, by outcome: accepted, delivered, failed, replayed, or dropped and why",
+        (
+            "Total number of alerts, counted once per sink, by outcome (accepted, delivered, failed, replayed, or "
+            "dropped with the reason)"
+        ),
     ),
-    "agentworld_alerts_waiting": ("gauge", "Alerts that wait for a sink"),
-    "agentworld_dead_letters": ("gauge", "Alerts that a sink did not take"),
+    "agentworld_alerts_waiting": ("gauge", "Number of alerts queued for delivery to a sink"),
+    "agentworld_dead_letters": ("gauge", "Number of dead letters (alerts that could not be delivered to a sink)"),
     "agentworld_network_total": (
         "counter",
-        "Counters of the network, by name; of the messages published, those published_directly needed no gossip",
+        (
+            "Peer-to-peer network counters, by name. published_directly counts the published messages that did not "
+            "need gossip"
+        ),
     ),
-    "agentworld_network_height": ("gauge", "Highest decided height heard of"),
-    "agentworld_spare_votes": ("gauge", "Weight of the members in step, of all parties, less the quorum"),
-    "agentworld_stalled": ("gauge", "1 while a block is due and none was committed for 10 s, or the node has failed"),
-    "agentworld_state_bytes": ("gauge", "Size of the world's state, as its limit counts it"),
-    "agentworld_state_limit_bytes": ("gauge", "Maximum size of the world's state; 0 before protocol version 4"),
-    "agentworld_storage_full": ("gauge", "1 while the data folder is full"),
+    "agentworld_network_height": ("gauge", "Highest committed block height that this node has learned of"),
+    "agentworld_spare_votes": ("gauge", "Voting weight of the in-sync members of all parties, minus the quorum"),
+    "agentworld_stalled": (
+        "gauge",
+        "1 if a block is due and none has been committed for 10 s, or if the node has failed, otherwise 0",
+    ),
+    "agentworld_state_bytes": ("gauge", "Size of the world state in bytes, as counted toward the state size limit"),
+    "agentworld_state_limit_bytes": (
+        "gauge",
+        "Maximum size of the world state in bytes, or 0 before protocol version 4",
+    ),
+    "agentworld_storage_full": ("gauge", "1 if the data directory is full, otherwise 0"),
     "agentworld_storage_locked": (
         "gauge",
-        "1 while the node waits for another process to unlock one of its SQLite files",
+        "1 if the node is waiting for another process to unlock one of its SQLite files, otherwise 0",
     ),
-    "agentworld_storage_used_ratio": ("gauge", "How full the disk with the data folder is, from 0 to 1"),
-    "agentworld_bucket_age_seconds": ("gauge", "Age of the last complete copy in the bucket; 0 without a bucket"),
-    "agentworld_bucket_height": ("gauge", "Last block up to which the bucket has all; 0 without a bucket"),
-    "agentworld_pruned_height": ("gauge", "Last block that this storage node keeps only in the bucket; 0 for none"),
-    "agentworld_pruning_suspended": ("gauge", "1 while the bucket is unreachable or is missing pruned blocks"),
+    "agentworld_storage_used_ratio": ("gauge", "Used fraction of the disk that holds the data directory, from 0 to 1"),
+    "agentworld_bucket_age_seconds": (
+        "gauge",
+        "Age of the last complete backup in the bucket, in seconds, or 0 if no bucket is configured",
+    ),
+    "agentworld_bucket_height": (
+        "gauge",
+        "Height up to which all blocks are in the bucket, or 0 if no bucket is configured",
+    ),
+    "agentworld_pruned_height": (
+        "gauge",
+        "Height of the last block that this storage node has pruned and keeps only in the bucket, or 0 if none",
+    ),
+    "agentworld_pruning_suspended": (
+        "gauge",
+        "1 if pruning is suspended because the bucket is unreachable or is missing pruned blocks, otherwise 0",
+    ),
 }
 
 Labels = tuple[tuple[str, str], ...]

@@ -93,7 +93,7 @@ class Origin:
         check_id(self.world_id, field="--world")
         check_hash(self.genesis_hash, field="--genesis-hash")
         if not self.peers:
-            raise InvalidField("is required", field="--peer", remedy="name the address of any node of the world")
+            raise InvalidField("is required", field="--peer", remedy="specify the address of any node of the world")
 
     def parse_peers(self) -> list[Peer]:
         """Parse the peer addresses. Raises InvalidField if one is malformed."""
@@ -126,25 +126,36 @@ class Origin:
     def _explain_failure(self, error: AgentWorldError) -> AgentWorldError:
         """Translate a failure to fetch the genesis into an error with a remedy for the user."""
         if isinstance(error, ProtocolUnavailable):
-            remedy = "get it from a gateway (GET /v1/genesis, Accept: application/cbor) and add --genesis-file FILE"
-            return Unsupported("the peer is of an old release and does not give the genesis", remedy=remedy)
+            remedy = (
+                "download the genesis from a gateway (GET /v1/genesis, Accept: application/cbor) and add "
+                "--genesis-file FILE"
+            )
+            return Unsupported("the peer runs an older release that does not serve the genesis", remedy=remedy)
         if isinstance(error, RequestFailed) and error.remote_code == WrongWorld.code:
-            remedy = "name a peer of this world, or the world of the peer"
-            return WrongWorld("the peer is of another world", field="--world", value=self.world_id, remedy=remedy)
+            remedy = "specify a peer of this world, or set --world to the peer's world"
+            return WrongWorld(
+                "the peer belongs to a different world", field="--world", value=self.world_id, remedy=remedy
+            )
         if isinstance(error, NotFound):
-            remedy = "take the hash that `agentworld up` prints, or status.genesisHash of the World"
-            message = "the peer knows no genesis with this hash"
+            remedy = "use the hash that `agentworld up` prints, or status.genesisHash of the World"
+            message = "the peer has no genesis with this hash"
             return NotFound(message, field="--genesis-hash", value=self.genesis_hash, remedy=remedy)
         if isinstance(error, HashMismatch):
-            message = f"a peer answers, but gives other bytes than those of the genesis {self.genesis_hash}"
-            return HashMismatch(message, field="--peer", value=", ".join(self.peers), remedy="name another node")
+            message = f"a peer returned data that does not match the genesis hash {self.genesis_hash}"
+            return HashMismatch(message, field="--peer", value=", ".join(self.peers), remedy="specify a different node")
         return NotAvailable(
-            "no peer answers",
+            "no peer responded",
             field="--peer",
             value=", ".join(self.peers),
-            remedy="see that the node runs, and check address and peer id; the port is the one for other nodes, not"
-            " that of the gateway"
-            + (f". Nodes of earlier releases need libp2p: {notice}" if (notice := libp2p_notice()) else ""),
+            remedy=(
+                "check that the node is running and that the address and peer ID are correct. Use the peer-to-peer "
+                "port, not the gateway's HTTP port"
+            )
+            + (
+                f". Connecting to nodes of older releases requires libp2p: {notice}"
+                if (notice := libp2p_notice())
+                else ""
+            ),
         )
 
 
@@ -202,7 +213,7 @@ class Observer:
             if is_caught_up or sync.unavailable_height <= ledger.height or not self.node.executes_all:
                 blocks_available_at = loop.time()
             elif loop.time() - blocks_available_at > STALL_SECONDS:
-                remedy = "name a peer that stores all blocks, or leave out --replay"
+                remedy = "specify a peer that stores all blocks, or omit --replay"
                 raise NotFound(f"no peer has block {sync.unavailable_height}", remedy=remedy)
             if progress != last_progress:
                 last_progress, last_progress_at = progress, loop.time()
@@ -216,7 +227,7 @@ class Observer:
         try:
             await self._origin.fetch_genesis(self.node.network)
         except Unsupported as error:
-            log.debug("an old peer is silent: %s", error)
+            log.debug("a peer that runs an older release does not serve the genesis: %s", error)
 
     def _report(self) -> SyncReport:
         heads = Counter(self.node.sync.heads)
@@ -273,8 +284,10 @@ async def observe(
             if running.done():
                 running.result()
             if replay and node.ledger.start_height > 1:
-                message = f"began at height {node.ledger.start_height}, and the blocks before it were not executed"
-                raise InvalidField(message, field="--node-data", value=folder, remedy="use a new folder for --replay")
+                message = f"starts at height {node.ledger.start_height}, so the earlier blocks were not executed"
+                raise InvalidField(
+                    message, field="--node-data", value=folder, remedy="use a new directory for --replay"
+                )
             yield Observer(node, origin, server, running)
         finally:
             node.stop()
@@ -304,9 +317,9 @@ def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:
         return None
     genesis = read_genesis(origin.genesis_file)
     if genesis_hash(genesis) != origin.genesis_hash:
-        message = f"is not the genesis {origin.genesis_hash}"
+        message = f"does not match the genesis hash {origin.genesis_hash}"
         raise HashMismatch(
-            message, field="--genesis", value=genesis_hash(genesis), remedy="name the right file or hash"
+            message, field="--genesis", value=genesis_hash(genesis), remedy="specify the correct file or hash"
         )
     return genesis
 
@@ -340,4 +353,4 @@ def _write(path: Path, data: bytes) -> None:
     try:
         write_atomically(path, data)
     except OSError as error:
-        raise system_refused(error, "the observer cannot keep its data", path=path) from error
+        raise system_refused(error, "the observer cannot write its data", path=path) from error

@@ -61,7 +61,12 @@ async def _read_frame(reader: asyncio.StreamReader, limit: int) -> bytes:
 
 
 def _invalid_recording_error() -> InvalidField:
-    return InvalidField("is for World.show alone", field="FILE", value="-", remedy="name the file of an archive")
+    return InvalidField(
+        "standard input is reserved for World.show",
+        field="FILE",
+        value="-",
+        remedy="specify the path of an archive file",
+    )
 
 
 class _PlaybackNode(Node):

@@ -95,7 +95,7 @@ class TimeControl:
                     while self._is_closed() and self.state.open_ms == previous_open_ms:
                         await self._changed.wait()
                 return
-            raise Paused("the world is paused", remedy="it goes on with: agentworld time run", retry_after_ms=10)
+            raise Paused("the world is paused", remedy="to resume it, run: agentworld time run", retry_after_ms=10)
 
     def _is_closed(self) -> bool:
         return self.state.paused and monotonic_ms() >= self.state.open_ms

@@ -162,7 +162,7 @@ class AlertDelivery:
         """Log a failure of the queue, unless the same failure was already logged since the last successful update."""
         if str(error) != self._last_queue_error:
             self._last_queue_error = str(error)
-            log.warning("alerts cannot be stored: %s", error)
+            log.warning("failed to store alerts: %s", error)
 
     async def _save_sink_names(self) -> None:
         """Persist the sinks' names, so that queued alerts still reach the right sink after the sink list changes."""
@@ -214,7 +214,12 @@ class AlertDelivery:
             try:
                 await sink.send(alert)
             except SinkFailed as error:
-                log.warning("the sink %s did not take alert %s, which is not stored: %s", name, alert.code, error)
+                log.warning(
+                    "failed to deliver an alert to sink %s: alert %s is not queued and will not be retried: %s",
+                    name,
+                    alert.code,
+                    error,
+                )
 
     # 2. Sending
 
@@ -252,7 +257,7 @@ class AlertDelivery:
         """
         sink = self.sinks().get(name)
         if sink is None:
-            reason = "the World has no such sink any more"
+            reason = "the sink is no longer configured in the World"
             await self._update_with_retry(self.queue.mark_failed, letter, reason, due_ms=None, now_ms=unix_ms())
             return True
         try:
@@ -261,7 +266,7 @@ class AlertDelivery:
             return await self._handle_failure(name, letter, error)
         await self._update_with_retry(self.queue.mark_delivered, letter)
         if self._sink_failures.pop(name, None) is not None:
-            log.info("the sink %s takes alerts again", name)
+            log.info("sink %s is accepting alerts again", name)
         return True
 
     # 3. Retries
@@ -274,7 +279,7 @@ class AlertDelivery:
         """
         previous, spec = self._sink_failures.get(name, _SinkFailure()), self.settings.content.revocation.delivery
         if previous.error != error.message:
-            log.warning("the sink %s did not take an alert: %s", name, error.message)
+            log.warning("failed to deliver an alert to sink %s: %s", name, error.message)
         failure = dataclasses.replace(previous, error=error.message)
         if error.sink_unavailable:
             wait_ms = max(retry_delay_ms(previous.failures + 1, spec, jitter=self.jitter()), error.retry_after_ms)

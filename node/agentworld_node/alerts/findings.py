@@ -96,7 +96,7 @@ class FaultFinder:
             if stalled is not None:
                 yield _unchanged_finding(stalled)
         elif verdict.stalled:
-            message = f"a block is due and none is committed: {verdict.message}"
+            message = f"a block is due but has not been committed: {verdict.message}"
             yield self._ongoing_finding(world_id, "world_stalled", CRITICAL, message)
         if problem := self.omissions.beat_problem:
             yield self._ongoing_finding(world_id, "beat_postponed", CRITICAL, problem)
@@ -125,7 +125,9 @@ class FaultFinder:
             # The last comparison is stale, so it can neither raise nor resolve alerts. Keep the open ones unchanged.
             is_overdue = (now - waiting_since) * 1000 > timeout_ms
             if is_overdue:
-                message = f"the revoked keys of the validators have not been compared for {format_duration(timeout_ms)}"
+                message = (
+                    f"the validators' lists of revoked keys have not been compared for {format_duration(timeout_ms)}"
+                )
                 yield self._ongoing_finding(world_id, _OVERDUE_CODE, WARN, message)
             for (_, code), item in open_alerts.items():
                 if code.startswith(_COMPARISON_CODE_PREFIX) and not (is_overdue and code == _OVERDUE_CODE):
@@ -152,7 +154,7 @@ class FaultFinder:
         )
         for finding in findings:
             party = other_party(finding.node_id)
-            yield dataclasses.replace(finding, message=f"{finding.message}; tell party {party}") if party else finding
+            yield dataclasses.replace(finding, message=f"{finding.message}; notify party {party}") if party else finding
 
     def _quorum_at_risk(self, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         """Yield a finding if a multi-party world has lost its quorum, or would with one more validator failure.
@@ -173,14 +175,14 @@ class FaultFinder:
             self._at_risk_since = now
         if now - self._at_risk_since >= AT_RISK_SECONDS or (directory.world_id, _QUORUM_CODE) in open_alerts:
             if sum(weights) < quorum:
-                severity, consequence = CRITICAL, "no block can be decided"
+                severity, consequence = CRITICAL, "the world cannot commit blocks"
             else:
-                severity, consequence = WARN, "the world may stop with the next validator that fails"
+                severity, consequence = WARN, "the world may stop if one more validator fails"
             remedies = []
             for name in missing:
                 party = self.revocation_comparer.other_party(name)
-                remedies.append(f"tell party {party}" if party else f"see to {name}")
-            votes = f"{sum(weights)} votes are in step and {quorum} are needed, without {', '.join(missing)}"
+                remedies.append(f"notify party {party}" if party else f"check validator {name}")
+            votes = f"{sum(weights)} votes are in sync and {quorum} are required (missing: {', '.join(missing)})"
             message = f"{consequence}: {votes}; {', '.join(dict.fromkeys(remedies))}"
             yield self._ongoing_finding(directory.world_id, _QUORUM_CODE, severity, message)
 
@@ -199,10 +201,15 @@ class FaultFinder:
         """
         offenders = dict.fromkeys(offender_of(item) for _, item in self.ledger.evidence.items())
         for name in offenders:
-            message = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
+            message = (
+                f"{name} signed two conflicting votes. Its key may be stolen, or in use by two nodes. For details, "
+                "run: agentworld evidence"
+            )
             party = self.revocation_comparer.other_party(name)
             if party and find_member(self.ledger.chain.directories[-1].directory, name):
-                message += f". Tell party {party}; to put it out: agentworld governance prepare remove {name}"
+                message += (
+                    f". Notify party {party}. To remove the validator, run: agentworld governance prepare remove {name}"
+                )
             yield Finding(node_id=name, code="double_vote", severity=CRITICAL, message=message, found_ms=0)
 
 

@@ -108,7 +108,7 @@ class AlertQueue(SqliteFile):
     """A node's thread-safe alert queue. Its methods may raise QueueDamaged, StorageFull, StorageFailed or Busy."""
 
     name = "queue of alerts"
-    busy_message = "another process uses the queue of alerts"
+    busy_message = "another process is using the alert queue"
     busy_timeout_seconds = 1.0
     settings = ("journal_mode=WAL",)
 
@@ -123,13 +123,13 @@ class AlertQueue(SqliteFile):
             return cls(path)
         except QueueDamaged as error:
             damaged_path = unused_path(LOCAL_FILES, path, "damaged")
-            log.warning("%s; it is kept as %s, and an empty one takes its place", error, damaged_path.name)
+            log.warning("%s; renamed the file to %s and created an empty queue", error, damaged_path.name)
             os.replace(path, damaged_path)
             for suffix in ("-wal", "-shm"):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
             return cls(path)
         except (Busy, StorageFailed, StorageFull) as error:
-            log.warning("%s; until the next start alerts are kept in memory", error)
+            log.warning("%s; alerts are kept only in memory until the node restarts", error)
             return cls.in_memory()
 
     @classmethod
@@ -147,7 +147,7 @@ class AlertQueue(SqliteFile):
                 _add_to_counters(connection, {"dropped_for_room": superseded})
 
     def _damage_error(self, reason: str) -> QueueDamaged:
-        return QueueDamaged(f"the queue of alerts cannot be read: {reason}", field="alerts", value=self._path)
+        return QueueDamaged(f"cannot read the alert queue: {reason}", field="alerts", value=self._path)
 
     def read_note(self, name: str) -> Any:
         """Return the JSON value that is stored under a name, or None if there is none."""

@@ -157,7 +157,7 @@ class AlertService:
             run = partial(queue.redeliver, sinks=self.delivery.sinks(), max_waiting=max_waiting, now_ms=unix_ms())
             count, self.record = await self.delivery.update_queue(run, policy, record, interval_ms=spec.interval_ms)
             if count:
-                log.info("%d dead letters are sent again", count)
+                log.info("replaying %d dead letters", count)
             return count
 
     # Commands from a coordinator or a user
@@ -190,7 +190,9 @@ class AlertService:
         elif command.action == TEST:
             sink_results = await self._test_sinks()
         else:
-            raise InvalidField("is no action", field="action", value=command.action, remedy="use 1, 2 or 3")
+            raise InvalidField(
+                "is not a valid alert command", field="action", value=command.action, remedy="use 1, 2 or 3"
+            )
         return {"letters": count, "sinks": [dataclasses.asdict(result) for result in sink_results]}
 
     async def _redeliver_on_command(self, command: AlertsCommand) -> int:
@@ -216,7 +218,7 @@ class AlertService:
             node_id=self.node_id,
             code="test",
             severity=WARN,
-            message="this is a test, and nothing is wrong",
+            message="this is a test alert; no action is required",
             started_ms=now_ms,
             raised_ms=now_ms,
         )

@@ -113,7 +113,7 @@ async def _send_log(alert: Alert) -> None:
     else:
         level = logging.ERROR
     state = "resolved" if alert.resolved else alert.severity
-    log.log(level, "alert %s about %s, %s: %s", alert.code, alert.node_id, state, alert.message)
+    log.log(level, "alert %s for %s (%s): %s", alert.code, alert.node_id, state, alert.message)
 
 
 async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
@@ -178,7 +178,9 @@ def _read_secret(secret: SecretEntry, secrets: Path) -> bytes:
     try:
         return (secrets / secret.file_name).read_bytes().strip()
     except OSError as error:
-        raise SinkFailed(f"the Secret {secret.name} has no key {secret.key} that this node can read") from error
+        raise SinkFailed(
+            f"the key {secret.key} of the Secret {secret.name} is missing, or this node cannot read it"
+        ) from error
 
 
 def _format_time(milliseconds: int) -> str:
@@ -188,7 +190,7 @@ def _format_time(milliseconds: int) -> str:
 async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int) -> None:
     """POST a JSON body, and raise SinkFailed unless the response has a 2xx status and is not an HTML page."""
     server, proxy = _host_and_port(url), await _proxy_for(url)
-    target = server if proxy is None else f"{server} by the proxy {_host_and_port(proxy)}"
+    target = server if proxy is None else f"{server} via the proxy {_host_and_port(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
     try:
         async with (
@@ -203,7 +205,7 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
         ):
             response_body = await response.content.read(MAX_RESPONSE_BYTES)
     except aiohttp.ClientHttpProxyError as error:
-        raise SinkFailed(f"no answer from {target}, which answered {error.status}") from error
+        raise SinkFailed(f"no response from {target}: the proxy returned HTTP {error.status}") from error
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:
         raise SinkFailed(unreachable(target, error).message) from error
     status, text = response.status, " ".join(response_body.decode(errors="replace").split())
@@ -212,9 +214,13 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
         return
     wait_ms = min(retry_after_header_ms(response.headers), MAX_RETRY_AFTER_MS)
     # An HTML page comes from a proxy or a login form. Even with a 2xx status, the alert has not reached its receiver.
-    detail = "a web page" if is_html else _redact_secrets(text or response.reason or "nothing more", url, headers)
+    detail = (
+        "an HTML page, probably from a proxy or a login form"
+        if is_html
+        else _redact_secrets(text or response.reason or "no details", url, headers)
+    )
     raise SinkFailed(
-        f"{target} answered {status}: {detail[:200]}",
+        f"{target} returned HTTP {status}: {detail[:200]}",
         sink_unavailable=status not in ALERT_REJECTED_STATUSES or wait_ms > 0,
         retry_after_ms=wait_ms,
     )

@@ -71,15 +71,20 @@ async def serve_events(
     start = query_integer(request, "from", default_start, 1, MAX_HEIGHT)
     to = query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT)
     if to < start:
-        raise InvalidField(f"is before the first height, {start}", field="to", value=to)
+        raise InvalidField(f"must not be less than the start height, {start}", field="to", value=to)
     if len(request.query.get("kind", "")) > MAX_FILTER_CHARACTERS:
-        raise InvalidField(f"has more than {MAX_FILTER_CHARACTERS} characters", field="kind")
+        raise InvalidField(f"must be at most {MAX_FILTER_CHARACTERS} characters", field="kind")
     event_filter = EventFilter.of(request.query.get("kind", ""), request.query.get("agent"))
     last_event_id = request.headers.get("Last-Event-ID")
     if last_event_id:
         height = parse_number(last_event_id)
         if height is None or height >= MAX_HEIGHT:
-            raise InvalidField("must be a height", field="Last-Event-ID", value=last_event_id, remedy="or use from")
+            raise InvalidField(
+                "must be a block height",
+                field="Last-Event-ID",
+                value=last_event_id,
+                remedy="send a height, or use the query parameter `from` instead",
+            )
         start = height + 1
         if to < start:
             return web.Response(status=204)  # 204 tells a browser's EventSource not to reconnect
@@ -99,7 +104,7 @@ async def serve_events(
         try:
             await _stream_blocks(stream, node, subscribers, start, to, event_filter)
         except AgentWorldError as error:
-            log.warning("a stream of events ends: %s", error)
+            log.warning("closing an event stream: %s", error)
             # We omit the optional space after "data:". Clients of the first release then ignore this event and
             # reconnect.
             text = json.dumps({"error": error.as_dict()}, separators=(",", ":"))

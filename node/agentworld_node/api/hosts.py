@@ -33,7 +33,7 @@ def build_host_check(listens_on: str, settings: SettingsFile) -> Middleware:
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         if not accepts_any_host and not _is_allowed_host(request, settings.content.gateway.hosts):
             raise Unauthorized(
-                "this is no name of the world here",
+                "is not an allowed host name for this world",
                 field="Host",
                 value=request.headers["Host"],
                 remedy="use localhost or an IP address, or add the name to spec.gateway.hosts of the World",

@@ -55,15 +55,20 @@ _ERROR = {"$ref": "#/components/schemas/Error"}
 # description, the media type and the schema.
 _OTHER_RESPONSES: dict[str, dict[str, tuple[str, str, dict[str, Any]]]] = {
     "/v1/actions": {
-        "202": ("Pooled", _JSON, _RECEIPT),
+        "202": ("The action is in the mempool, but is not committed yet.", _JSON, _RECEIPT),
         "504": (
-            "Not committed in time, and still pooled; or the body came too slowly",
+            (
+                "The action was not committed before the timeout and is still in the mempool, or the request body "
+                "arrived too slowly."
+            ),
             _JSON,
             {"oneOf": [_RECEIPT, _ERROR]},
         ),
     },
-    "/livez": {"503": ("Only a restart helps; the text says why", _TEXT, {"type": "string"})},
-    "/readyz": {"503": ("Give it no work now; the text says why", _TEXT, {"type": "string"})},
+    "/livez": {"503": ("The node must be restarted. The response body gives the reason.", _TEXT, {"type": "string"})},
+    "/readyz": {
+        "503": ("The node is not ready for requests. The response body gives the reason.", _TEXT, {"type": "string"})
+    },
 }
 
 _HASH = {"type": "string", "pattern": "^[0-9a-f]{64}$"}
@@ -75,36 +80,82 @@ _HEIGHT = {"type": "integer", "minimum": 1, "maximum": MAX_HEIGHT}
 # The description and schema of each parameter. A key of the form "PATH NAME" overrides the entry for one path.
 _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
     "wait": (
-        "pooled (default) answers at once; committed answers when the action is in a block",
+        (
+            "When to respond. `pooled` (the default) responds as soon as the action is in the mempool. `committed` "
+            "waits until the action is in a block."
+        ),
         {"type": "string", "enum": ["pooled", "committed"]},
     ),
     "timeout_s": (
-        "seconds to wait for wait=committed; after it 504 and the action stays pooled",
+        (
+            "Timeout for `wait=committed`, in seconds. The default is 30. After a timeout, the action stays in the "
+            "mempool, and a request for a single action returns 504."
+        ),
         {"type": "integer", "minimum": 1, "maximum": MAX_WAIT_SECONDS},
     ),
-    "from": ("first height", _HEIGHT),
-    "to": ("last height", _HEIGHT),
-    "kind": ("only events of these kinds, such as agent.*,lake.caught", _FILTER),
-    "agent": ("only what this agent did or met with", {**_FILTER, "maxLength": 63}),
-    "full": ("1 adds what was signed, what it caused, and who signed the block", _FLAG),
-    "buckets": ("how many spans at most", {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS}),
-    "height": ("that of another state than the newest", {**_HEIGHT, "minimum": 0}),
-    "since": ("only what differs from the state after this block", {**_HEIGHT, "minimum": 0}),
-    "limit": ("how many at most", {"type": "integer", "minimum": 1, "maximum": MAX_BLOCKS}),
-    "/v1/state limit": ("how many at most", {"type": "integer", "minimum": 1, "maximum": MAX_STATE_ENTRIES}),
-    "proof": ("1 adds a Merkle proof of presence or absence", _FLAG),
-    "force": ("1 allows revoking the last usable governance key", _FLAG),
-    "restore": ("1 says that the directory comes from a copy of the world", _FLAG),
-    "action_id": ("content id of the action", _HASH),
-    "block": ("height or block hash", {"type": "string", "pattern": "^([0-9]{1,19}|[0-9a-f]{64})$"}),
-    "epoch": ("number of the epoch, or latest", {"type": "string", "pattern": "^([0-9]{1,19}|latest)$"}),
-    "key": ("state key such as agent/alice", {"type": "string", "minLength": 1}),
-    "hash": ("content id", _HASH),
-    "name": ("name of the file", {"type": "string"}),
-    "prefix": ("what the keys begin with, such as object/; all keys without it", _KEY),
-    "after": ("the key behind which to go on", _KEY),
+    "from": ("Height of the first block to include. The default is 1.", _HEIGHT),
+    "/v1/events from": (
+        (
+            "Height of the first block to include. By default, a stream without `to` starts at the next block, and "
+            "other responses start at height 1."
+        ),
+        _HEIGHT,
+    ),
+    "to": ("Height of the last block to include.", _HEIGHT),
+    "kind": (
+        (
+            "Return only events of these kinds. Separate kinds with commas, and end a kind with `*` to match a prefix, "
+            "for example `agent.*,lake.caught`."
+        ),
+        _FILTER,
+    ),
+    "agent": ("Return only events that this agent caused or is named in.", {**_FILTER, "maxLength": 63}),
+    "full": ("If `1`, also return the signed action, the events that it caused, and the signers of its block.", _FLAG),
+    "buckets": (
+        "Maximum number of height ranges to return. The default is 300.",
+        {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS},
+    ),
+    "height": (
+        "Use the state after the block at this height. The default is the latest block.",
+        {**_HEIGHT, "minimum": 0},
+    ),
+    "since": (
+        "Return only entries that differ from the state after the block at this height.",
+        {**_HEIGHT, "minimum": 0},
+    ),
+    "limit": (
+        "Maximum number of items to return. The default is 64.",
+        {"type": "integer", "minimum": 1, "maximum": MAX_BLOCKS},
+    ),
+    "/v1/state limit": (
+        "Maximum number of state entries to return. The default is 64.",
+        {"type": "integer", "minimum": 1, "maximum": MAX_STATE_ENTRIES},
+    ),
+    "proof": ("If `1`, also return a Merkle proof that the key is present or absent.", _FLAG),
+    "force": ("If `1`, allow revoking the last usable governance key.", _FLAG),
+    "restore": (
+        (
+            "If `1`, the membership directory comes from a backup. The audit log records the restore, and an older "
+            "epoch is rejected."
+        ),
+        _FLAG,
+    ),
+    "action_id": ("ID (content hash) of the action.", _HASH),
+    "block": ("Height or hash of the block.", {"type": "string", "pattern": "^([0-9]{1,19}|[0-9a-f]{64})$"}),
+    "epoch": ("Epoch number, or `latest`.", {"type": "string", "pattern": "^([0-9]{1,19}|latest)$"}),
+    "key": ("State key, for example `agent/alice`.", {"type": "string", "minLength": 1}),
+    "hash": ("Content hash, as 64 lowercase hexadecimal digits.", _HASH),
+    "name": ("File name of the script or style sheet.", {"type": "string"}),
+    "prefix": (
+        "Return only keys that start with this prefix, for example `object/`. By default, all keys are returned.",
+        _KEY,
+    ),
+    "after": (
+        "Return only keys that sort after this key. To get the next page, pass `next` from the previous response.",
+        _KEY,
+    ),
     "sequence": (
-        "number of the entry behind which to go on",
+        "Return only entries whose sequence number is greater than this. The default is 0.",
         {"type": "integer", "minimum": 0, "maximum": MAX_HEIGHT},
     ),
 }
@@ -126,7 +177,7 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
                     for status, (description, media_type, schema) in _OTHER_RESPONSES.get(path, {}).items()
                 },
                 "default": {
-                    "description": "Error",
+                    "description": "The request failed. The response body describes the error.",
                     "content": {_JSON: {"schema": _ERROR}},
                 },
             },
@@ -177,7 +228,7 @@ def _action_schema() -> dict[str, Any]:
     integers = {"nonce", "timestamp_ms"}
     properties = {name: {"type": "integer" if name in integers else "string"} for name in names}
     for name in ("payload_cbor", "signature", "public_key"):
-        properties[name]["description"] = "bytes in hexadecimal"
+        properties[name]["description"] = "Hex-encoded bytes."
     return {"type": "object", "required": names, "additionalProperties": False, "properties": properties}
 
 
@@ -188,5 +239,5 @@ def _receipt_schema() -> dict[str, Any]:
     properties["status"] = {"type": "string", "enum": ["pooled", "committed"]}
     events = {"first": {"type": "integer"}, "count": {"type": "integer"}}
     properties["events"] = {"type": "object", "properties": events}
-    properties["results"] = {"type": "object", "description": "what modules have answered, by their ids"}
+    properties["results"] = {"type": "object", "description": "The results that modules returned, by module ID."}
     return {"type": "object", "required": ["action_id", "status"], "properties": properties}

@@ -30,13 +30,15 @@ def page_file(node: Node, name: str) -> web.Response:
     """
     config = node.config
     if config.only_stores:
-        notice = f"{config.node_id} is no gateway of the world {config.world_id}: its roles are"
-        return web.Response(text=f"{notice} {', '.join(config.roles)}. The gateways show the world in a browser.\n")
+        notice = f"{config.node_id} is not a gateway of the world {config.world_id}. Its roles are:"
+        return web.Response(text=f"{notice} {', '.join(config.roles)}. Only gateways serve the web UI.\n")
     if not node.settings_file.content.gateway.page:
-        raise NotFound("this world shows no page", field="path", remedy="set spec.gateway.page of the World to true")
+        raise NotFound(
+            "the web UI is disabled for this world", field="path", remedy="set spec.gateway.page of the World to true"
+        )
     content = _load_files().get(name)
     if content is None:
-        raise NotFound("the page has no such file", field="name", value=name)
+        raise NotFound("is not a file of the web UI", field="name", value=name)
     response = web.Response(
         body=content, content_type=_MEDIA_TYPES[Path(name).suffix], charset="utf-8", headers=_SECURITY_HEADERS
     )

@@ -40,10 +40,10 @@ def build_query_check(parameters: Mapping[Any, Collection[str]]) -> Middleware:
         if known is not None:
             for name in request.query:
                 if name not in known:
-                    remedy = f"use {', '.join(known)}" if known else "there are none"
+                    remedy = f"use {', '.join(known)}" if known else "this endpoint has no query parameters"
                     raise InvalidField("is not a parameter of this endpoint", field=name, remedy=remedy)
                 if len(request.query.getall(name)) > 1:
-                    raise InvalidField("is given more than once", field=name, value=request.query.getall(name))
+                    raise InvalidField("must not be given more than once", field=name, value=request.query.getall(name))
         return await handler(request)
 
     return check
@@ -99,7 +99,7 @@ def check_media_type(request: web.Request, media_types: Collection[str]) -> str:
     encoding = request.headers.get("Content-Encoding", "").lower()
     if encoding not in _ENCODINGS:
         raise UnsupportedMediaType(
-            "is not supported", field="Content-Encoding", value=encoding, remedy="use gzip, deflate or none"
+            "is not supported", field="Content-Encoding", value=encoding, remedy="use gzip, deflate or no encoding"
         )
     # If the header is missing, aiohttp reports application/octet-stream, which is rejected like any other type.
     if request.content_type not in media_types:
@@ -120,7 +120,7 @@ def decode_message(cls: type[_T], body: bytes) -> _T:
     try:
         return decode(cls, body, limit=MAX_BODY_BYTES)
     except (MalformedEncoding, TooLarge) as error:
-        raise attribute_to_body(error, f"send one {cls.SCHEMA_NAME} in {CBOR}") from None  # type: ignore[attr-defined]
+        raise attribute_to_body(error, f"send one {cls.SCHEMA_NAME} as {CBOR}") from None  # type: ignore[attr-defined]
 
 
 def attribute_to_body(error: AgentWorldError, remedy: str) -> AgentWorldError:
@@ -140,11 +140,11 @@ def parse_json_body(body: bytes, *, max_containers: int = 2 * MAX_ACTIONS_PER_BA
     in JSON but eighty in memory, and the parser blocks all other threads while it runs.
     """
     if body.count(b"[") + body.count(b"{") > max_containers:
-        raise InvalidField(f"holds more than {max_containers} lists and objects", field="body")
+        raise InvalidField(f"contains more than {max_containers} arrays and objects", field="body")
     try:
         return parse_json(body.decode(), field="body", parse_float=float)
     except UnicodeDecodeError as error:
-        raise InvalidField("is not text in UTF-8", field="body", value=error) from error
+        raise InvalidField("is not valid UTF-8", field="body", value=error) from error
 
 
 # Decoding submitted actions. In JSON, hashes and bytes are written in hexadecimal.
@@ -169,7 +169,11 @@ def actions_from_json(body: object) -> tuple[list[ActionEnvelope], bool]:
         items = body["actions"]
         for name in body:
             if name != "actions":
-                raise InvalidField("may not stand beside actions", field=str(name), remedy="send the actions alone")
+                raise InvalidField(
+                    "is not allowed together with `actions`",
+                    field=str(name),
+                    remedy="send an object whose only key is `actions`",
+                )
         if not isinstance(items, list):
             raise InvalidField("must be a list", field="actions", value=items)
         return [_action_from_json(item, f"actions[{index}].") for index, item in enumerate(items)], True
@@ -205,7 +209,7 @@ def _from_hex(value: object, field: str) -> bytes:
     try:
         return bytes.fromhex(value)  # type: ignore[arg-type]
     except (TypeError, ValueError):
-        raise InvalidField("must be bytes in hexadecimal", field=field, value=value) from None
+        raise InvalidField("must be a hexadecimal string", field=field, value=value) from None
 
 
 # Error responses have the form ``{"error": {code, message, retryable, field?, value?, remedy?}}``.
@@ -237,28 +241,37 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         return _error_response(error.with_traceback(None))
     except web.HTTPRequestEntityTooLarge:
         remedy = f"send at most {request.client_max_size} bytes"
-        return _error_response(TooLarge("has more bytes than are taken", field="body", remedy=remedy))
+        return _error_response(TooLarge("is too large", field="body", remedy=remedy))
     except web.HTTPException as error:
         return _convert_aiohttp_error(request, error)
     except web.RequestPayloadError:
         encoding = request.headers.get("Content-Encoding")
-        return _error_response(InvalidField("does not arrive as its headers say", field="body", value=encoding))
+        return _error_response(
+            InvalidField("is incomplete or does not match the request headers", field="body", value=encoding)
+        )
     except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
         raise
     except Exception:
         log.exception("%s %s failed", request.method, request.path)
-        return _error_response(AgentWorldError("the node failed to answer; its log says why"), status=500)
+        return _error_response(AgentWorldError("internal server error; see the node's log for details"), status=500)
 
 
 def _convert_aiohttp_error(request: web.Request, error: web.HTTPException) -> web.Response:
     """Convert one of aiohttp's own errors, such as an unknown path or method, to our JSON error format."""
     if isinstance(error, web.HTTPNotFound):
         return _error_response(
-            NotFound("there is nothing here", field="path", value=request.path, remedy="/openapi.json lists what is")
+            NotFound(
+                "is not an endpoint of this API",
+                field="path",
+                value=request.path,
+                remedy="see /openapi.json for the available endpoints",
+            )
         )
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods))
-        refusal = Unsupported("is not possible here", field="method", value=request.method, remedy=f"use {allowed}")
+        refusal = Unsupported(
+            "is not allowed for this endpoint", field="method", value=request.method, remedy=f"use {allowed}"
+        )
         return _error_response(refusal, status=error.status, headers={"Allow": allowed})
     return _error_response(InvalidField(error.reason, field="request"), status=error.status)
 

@@ -247,7 +247,7 @@ def _decode_actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope
     try:
         return requests.actions_from_cbor(body, limit=MAX_BODY_BYTES)
     except (MalformedEncoding, TooLarge) as error:
-        raise attribute_to_body(error, "send one action or actions") from None
+        raise attribute_to_body(error, "send one action or a list of actions") from None
 
 
 def _result_document(result: SubmitResult) -> dict[str, Any]:
@@ -295,7 +295,7 @@ async def _receipt_details(node: Node, receipt: Receipt) -> dict[str, Any]:
     bundle = await _load_block(node, receipt.height)
     events = await block_events(node, receipt.height, caused_by=receipt.action_id)
     if bundle is None:
-        raise NotFound("this node has no such block", field="height", value=receipt.height)
+        raise NotFound("block not found on this node", field="height", value=receipt.height)
     return {
         "action": _action_document(bundle.batch.actions[receipt.position]),
         "caused": events["events"],
@@ -357,13 +357,13 @@ async def block(request: web.Request) -> web.Response:
     if height is None and is_hash(name) and ledger.first_height > 1:
         height = await history.height_of(name)
     if height is None and not is_hash(name):
-        raise InvalidField("must be a height or a block hash", field="block", value=name)
+        raise InvalidField("must be a block height or a block hash", field="block", value=name)
     bundle = None
     if height is not None:
         async with request.app[LIMITS].large_response(request, is_slow=height < ledger.first_height):
             bundle = await _load_block(request.app[NODE], height)
     if bundle is None:
-        raise NotFound("this node has no such block", field="block", value=name)
+        raise NotFound("block not found on this node", field="block", value=name)
     return _message_response(request, bundle)
 
 
@@ -372,10 +372,10 @@ async def directory(request: web.Request) -> web.Response:
     name = request.match_info["epoch"]
     epoch = parse_number(name)
     if name != "latest" and epoch is None:
-        raise InvalidField("must be an epoch or latest", field="epoch", value=name)
+        raise InvalidField("must be an epoch number or `latest`", field="epoch", value=name)
     epoch_directory = request.app[NODE].ledger.directory(epoch)
     if epoch_directory is None:
-        raise NotFound("this node has no such epoch", field="epoch", value=name)
+        raise NotFound("epoch not found on this node", field="epoch", value=name)
     return _message_response(request, epoch_directory)
 
 
@@ -403,7 +403,7 @@ async def offer_draft(request: web.Request) -> web.Response:
     try:
         draft = directory_or_revocation(await request.app[LIMITS].body(request), limit=BYTES_PER_KEY)
     except (MalformedEncoding, TooLarge) as error:
-        raise attribute_to_body(error, f"send one directory or revocation in {requests.CBOR}") from None
+        raise attribute_to_body(error, f"send one membership directory or revocation as {requests.CBOR}") from None
     merged = await request.app[NODE].draft_exchange.offer(draft)
     return web.json_response({"hash": unsigned_id(merged), "signers": [item.key_id for item in merged.signatures]})
 
@@ -414,7 +414,7 @@ def _draft_document(draft: Directory | Revocation) -> dict[str, Any]:
 
 
 async def audit(request: web.Request) -> web.Response:
-    """List the entries of the node's audit log after number ``sequence``, with the number of the latest entry."""
+    """List the node's audit log entries after ``sequence``, along with the sequence number of the latest entry."""
     after = query_integer(request, "sequence", 0, 0, MAX_HEIGHT)
     limit = query_integer(request, "limit", 64, 1, MAX_ENTRIES)
     audit_log = request.app[NODE].audit
@@ -423,7 +423,7 @@ async def audit(request: web.Request) -> web.Response:
 
 
 async def dead_letters(request: web.Request) -> web.Response:
-    """List the node's dead letters (alerts that a sink did not accept) after number ``sequence``, with the errors."""
+    """List the node's dead letters (alerts that could not be delivered) after ``sequence``, with their errors."""
     after = query_integer(request, "sequence", 0, 0, MAX_HEIGHT)
     limit = query_integer(request, "limit", 64, 1, MAX_ENTRIES)
     letters = await _alerts(request).dead_letters(after=after, limit=limit)
@@ -442,7 +442,12 @@ async def command_alerts(request: web.Request) -> web.Response:
 def _alerts(request: web.Request) -> AlertService:
     alerts = request.app[NODE].alerts
     if alerts is None:
-        raise NotFound("this node raises no alerts", field="path", value=request.path, remedy="ask a validator")
+        raise NotFound(
+            "this node does not run the alert service",
+            field="path",
+            value=request.path,
+            remedy="send the request to a validator",
+        )
     return alerts
 
 
@@ -460,7 +465,7 @@ async def evidence_by_hash(request: web.Request) -> web.Response:
     content_hash = check_hash(request.match_info["hash"], field="hash")
     item = request.app[NODE].ledger.evidence.get(content_hash)
     if item is None:
-        raise NotFound("this node holds no such proof", field="hash", value=content_hash)
+        raise NotFound("evidence not found on this node", field="hash", value=content_hash)
     return _message_response(request, item, hash=content_hash)
 
 
@@ -476,7 +481,9 @@ async def state(request: web.Request) -> web.Response:
     async with turn:
         entry = (await _requested_state(request)).read(key, proof=proof)
     if not entry["found"] and "proof" not in entry:
-        raise NotFound("the state has no such key", field="key", value=key, remedy="?proof=1 proves that")
+        raise NotFound(
+            "not found in the state", field="key", value=key, remedy="add ?proof=1 to get a proof of absence"
+        )
     return web.json_response(entry)
 
 
@@ -562,7 +569,7 @@ async def events(request: web.Request) -> web.StreamResponse:
 
 
 async def timeline(request: web.Request) -> web.Response:
-    """Summarize this node's blocks in ranges of equal length, with the time, actions and refusals of each."""
+    """Summarize this node's blocks in equal height ranges, each with its time and its action and refusal counts."""
     ledger = request.app[NODE].ledger
     start = max(query_integer(request, "from", 1, 1, MAX_HEIGHT), ledger.first_height)
     to = min(query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT), ledger.height)
@@ -573,7 +580,7 @@ async def timeline(request: web.Request) -> web.Response:
 
 
 async def status(request: web.Request) -> web.Response:
-    """Get the status of the node and its view of the world, the sequencer and its peers.
+    """Get the status of the node and its view of the world, the leader and its peers.
 
     If the request has a nonce of up to 64 characters in the ``Agentworld-Nonce`` header, the status is signed with the
     node's identity key.
@@ -583,7 +590,7 @@ async def status(request: web.Request) -> web.Response:
     if nonce is None:
         return web.json_response(fields)
     if len(nonce) > MAX_NONCE_CHARACTERS:
-        raise InvalidField(f"has more than {MAX_NONCE_CHARACTERS} characters", field=NONCE_HEADER)
+        raise InvalidField(f"must be at most {MAX_NONCE_CHARACTERS} characters", field=NONCE_HEADER)
     return web.json_response(sign_status(fields, nonce, request.app[NODE].identity))
 
 
@@ -642,24 +649,24 @@ async def publish_revocation(request: web.Request) -> web.Response:
 
 
 async def writer(request: web.Request) -> web.Response:
-    """Get the holder of the writer lease (the sequencer). A node that cannot see the lease asks a validator."""
+    """Get the current leader and its lease term. A node without access to the leader lease asks a validator."""
     return web.json_response(document(await request.app[NODE].handover.writer()))
 
 
 async def transfer_writer(request: web.Request) -> web.Response:
-    """Transfer the writer lease to the validator named in a governance-signed request, and wait for the takeover."""
+    """Transfer leadership to the validator named in a governance-signed request, and wait for the takeover."""
     check_media_type(request, (requests.CBOR,))
     transfer = decode_message(WriterTransfer, await request.app[LIMITS].body(request))
     return web.json_response(document(await request.app[NODE].handover.transfer(transfer)))
 
 
 async def page(request: web.Request) -> web.Response:
-    """Get the web page that shows the world in a browser."""
+    """Get the web UI, which shows the world in a browser."""
     return page_file(request.app[NODE], "index.html")
 
 
 async def page_asset(request: web.Request) -> web.Response:
-    """Get a script or style sheet of the web page."""
+    """Get a script or style sheet of the web UI."""
     return page_file(request.app[NODE], request.match_info["name"])
 
 

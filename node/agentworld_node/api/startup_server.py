@@ -78,7 +78,7 @@ class StartupServer:
             await asyncio.to_thread(self._stopped.wait)
         except OSError as error:
             # If the port is still in use after loading, the node's own server fails with an error that has a remedy.
-            log.warning("cannot answer probes while the node is starting: %s", error)
+            log.warning("failed to serve health probes during startup: %s", error)
         finally:
             await runner.cleanup()
 

@@ -111,8 +111,10 @@ class BucketIndex:
         local_rows = await asyncio.to_thread(self._local_rows, first, min(first + PAGE_ROWS - 1, newest))
         for row_height, row in enumerate(remote_rows, first):
             if row_height in local_rows and local_rows[row_height].block != row.block:
-                message = f"the bucket has other blocks of this world, from height {row_height} on"
-                remedy = "let no second copy of the world run, and name another prefix for the blocks of this one"
+                message = f"the bucket contains different blocks of this world, starting at height {row_height}"
+                remedy = (
+                    "make sure that no second copy of the world is running, and use a different prefix for this copy"
+                )
                 raise DivergentHistory(message, field="spec.storage.objectStore", remedy=remedy)
         return remote_rows, local_rows
 

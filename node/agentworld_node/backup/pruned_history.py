@@ -148,10 +148,10 @@ class PrunedHistory:
 
     def _verify(self, bundles: Sequence[BlockBundle], start: int) -> None:
         if not bundles:
-            raise NotFound("the block index does not list it")
+            raise NotFound("the block is not in the block index")
         for height, bundle in enumerate(bundles, start):
             if bundle.block.height != height:
-                raise StateMismatch(f"the block index lists block {bundle.block.height} in its place")
+                raise StateMismatch(f"the block index lists block {bundle.block.height} at this height")
             check_standalone(bundle, self.ledger.directory_at(height))
 
     def _record_damage(self, height: int, cause: AgentWorldError) -> BucketUnavailable:
@@ -172,7 +172,7 @@ class PrunedHistory:
         spec = self.bucket.spec()
         if spec is None:
             message = f"is not set, but blocks 1 to {self.height} were pruned to a bucket"
-            raise BucketUnavailable(message, field=FIELD, remedy="name that bucket again")
+            raise BucketUnavailable(message, field=FIELD, remedy="configure that bucket again")
         return spec
 
     @contextlib.asynccontextmanager
@@ -194,7 +194,7 @@ class PrunedHistory:
         except TimeoutError:
             if not has_slot:
                 raise busy from None
-            cause = f"{FIELD}: the bucket {spec.bucket} at {spec.url} did not answer within {READ_SECONDS:g} s"
+            cause = f"{FIELD}: the bucket {spec.bucket} at {spec.url} did not respond within {READ_SECONDS:g} s"
             raise self._record_outage(cause) from None
         except BucketUnavailable:
             raise

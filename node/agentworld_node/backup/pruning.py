@@ -154,7 +154,7 @@ class Pruner:
                         await self._adopt_pruned_pages(store)
                         await self._check_pruned(store)
                 except TimeoutError:
-                    message = f"the bucket {spec.bucket} did not answer within {CHECK_TIMEOUT_SECONDS:g} s"
+                    message = f"the bucket {spec.bucket} did not respond within {CHECK_TIMEOUT_SECONDS:g} s"
                     raise BucketUnavailable(message, field=FIELD, remedy="check the object store") from None
                 self.is_intact = True
                 await self.ledger.retention.delete_archived()  # a crash may have interrupted the last deletion
@@ -165,7 +165,7 @@ class Pruner:
                 if self.bucket.spec() != spec or self._next_page() != first or self.pruned.damage:
                     return  # the World or the bucket has changed while we were reading
                 await self.ledger.retention.prune_through(first + PAGE_ROWS - 1)
-                log.info("pruned the blocks up to %d, which are verified in the bucket", first + PAGE_ROWS - 1)
+                log.info("pruned the blocks up to height %d after verifying them in the bucket", first + PAGE_ROWS - 1)
 
     def _next_page(self) -> int | None:
         """Return the first height of the next 256 blocks (one page of the bucket's index) that can be pruned now.
@@ -226,7 +226,9 @@ class Pruner:
         verified = await self._verified_rows(store, height)
         if not verified:
             name = verified_page_name(self.ledger.genesis_hash, height)
-            message = f"blocks 1 to {self.pruned.height} are pruned, but the bucket does not have them (no {name})"
+            message = (
+                f"blocks 1 to {self.pruned.height} are pruned, but the bucket does not have them ({name} is missing)"
+            )
             raise BucketUnavailable(message, field=FIELD, remedy=RESTORE_OBJECTS)
         name = page_name(self.ledger.genesis_hash, height)
         listed = await _read_rows(store, name)
@@ -256,7 +258,11 @@ class Pruner:
         # A node that started at a snapshot in the middle of the page relies on another node for the earlier rows.
         rows = list(verified[: self.ledger.first_height - first])
         if first + len(rows) != self.ledger.first_height:
-            raise BucketUnavailable(f"the verified page at height {first} is gone", field=FIELD, remedy=RESTORE_OBJECTS)
+            raise BucketUnavailable(
+                f"the verified index page for height {first} is missing from the bucket",
+                field=FIELD,
+                remedy=RESTORE_OBJECTS,
+            )
         listed_by_height = dict(enumerate(listed, first))
         while len(rows) < PAGE_ROWS:
             heights = range(first + len(rows), first + min(len(rows) + CONCURRENT_BLOCKS, PAGE_ROWS))

@@ -98,9 +98,16 @@ class BucketUploader(BucketReader):
             return ""
         if self._has_gap:
             after = f" after {self.height}" if self.height else ""
-            return f"no block{after} is in the bucket yet: nodes have to fetch the older ones first"
+            return (
+                f"no block{after} has been uploaded to the bucket yet, because the nodes must first fetch the older "
+                "blocks"
+            )
         is_late = time.monotonic() - self._caught_up_at > MAX_LAG_SECONDS
-        return "the newest blocks are not in the bucket yet: nodes put all before them first" if is_late else ""
+        return (
+            "the latest blocks have not been uploaded to the bucket yet, because older blocks are uploaded first"
+            if is_late
+            else ""
+        )
 
     @property
     def is_complete(self) -> bool:
@@ -181,7 +188,7 @@ class BucketUploader(BucketReader):
                         while await self._upload_new_blocks(index, spec):
                             pass
         except (AgentWorldError, TimeoutError) as error:
-            failure = str(error) or f"it did not take them within {seconds:g} s"
+            failure = str(error) or f"the upload timed out after {seconds:g} s"
         if self.height >= newest:
             log.info("the bucket has all blocks up to %d", newest)
         else:

@@ -182,5 +182,7 @@ def _assemble(
     except AgentWorldError as error:
         if directory is None or chain.renewal is not None:
             raise
-        log.warning("directory epoch %d cannot be carried by block %d: %s", directory.epoch, header.height, error)
+        log.warning(
+            "failed to include membership directory epoch %d in block %d: %s", directory.epoch, header.height, error
+        )
         return assemble_block(chain, actions, header, signer, clock=CLOCK)

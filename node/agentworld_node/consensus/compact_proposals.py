@@ -93,7 +93,9 @@ class OfferExchange:
         """
         asker = self.content.requester
         if asker.scores.is_banned(peer_id, BATCH_SUBJECT, monotonic_ms()):
-            raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
+            raise HashMismatch(
+                "comes from a peer that is banned for sending invalid batches", field="offer", value=peer_id
+            )
         batch = self._batches.served.get(offer.block.action_root)
         if batch is not None:
             self.deliver(peer_id, encode_full_proposal(offer, batch.data))
@@ -118,7 +120,7 @@ class OfferExchange:
             try:
                 contents = decode(Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)
                 if contents.pieces:
-                    raise MalformedEncoding("is more than a proposal may have", field="pieces")
+                    raise MalformedEncoding("the batch exceeds the maximum size of a proposal", field="pieces")
                 return peer_id, check_contents(request, contents)[root]
             except AgentWorldError as error:
                 if not isinstance(error, NotFound):
@@ -137,7 +139,7 @@ class OfferExchange:
                 send=partial(self._legacy.request, fetch.offers),
             )
         except AgentWorldError as error:
-            log.debug("nobody gives the batch %s: %s", root, error)
+            log.debug("failed to fetch batch %s from any peer: %s", root, error)
             count_parts(outcome="refused")
             self._batches.finish_fetch(fetch, None)
             return

@@ -89,4 +89,4 @@ class LegacyPartExchange:
                 start = batch.parts.index(request.part) * PART_BYTES
                 self.metrics.count("agentworld_parts_total", outcome="served")
                 return encode(Part(batch.data[start : start + PART_BYTES]))
-        raise NotFound("is no part of a proposal that is here", field="part", value=request.part)
+        raise NotFound("is not part of a proposal that this node has", field="part", value=request.part)

@@ -94,12 +94,17 @@ class VoteReportExchange:
         if find_member(directory, self.engine.settings.validator_id or "") is None:
             return None  # a candidate must become ready before it is admitted
         if not recovery.peers_asked:
-            return None if recovery.is_complete else "it is asking the other members for its earlier votes"
+            return (
+                None if recovery.is_complete else "the validator is recovering its earlier votes from the other members"
+            )
         names = ", ".join(recovery.missing[:MAX_NAMES])
         if len(recovery.missing) > MAX_NAMES:
             names += f" and {len(recovery.missing) - MAX_NAMES} more"
         if recovery.is_complete or recovery.is_waived:
-            return f"it needs a quorum of the members to report its earlier votes, and has no answer from {names}"
+            return (
+                "the validator needs a quorum of the members to report its earlier votes, and has no response from "
+                f"{names}"
+            )
         return (
             f"{VOTE_RECORD_LOST}, so it waits for {names} to report its earlier votes; "
             "if that is impossible and the world is stalled, see `agentworld store resume-voting --help`"
@@ -112,7 +117,10 @@ class VoteReportExchange:
         current height before the loss, and then votes only if the others need it for a quorum.
         """
         if self.engine.recovery_state is RecoveryState.STANDBY:
-            return "it may have signed at this height before it lost its votes, so it votes only if the others need it"
+            return (
+                "the validator may have signed at this height before it lost its vote record, so it votes only if "
+                "the others need its vote"
+            )
         return self.blocker()
 
     async def _serve(self, peer_id: str, payload: bytes) -> bytes:
@@ -123,7 +131,7 @@ class VoteReportExchange:
         # therefore asks the peer to retry. Other nodes respond anyway, because they are asked only once.
         has_backlog = not self.revocations_synced.is_set() or self.has_unread_messages(peer_id)
         if report is None or (has_backlog and self.engine.is_validator):
-            raise Busy("this node has not processed all votes that it has received")
+            raise Busy("this node is still processing the votes that it has received")
         return encode(report)
 
     async def _recover(self) -> None:
@@ -151,11 +159,11 @@ class VoteReportExchange:
                     self.put_event(PeersAsked())
             if not is_waived and has_waiver(self.data_folder):
                 is_waived = True
-                log.warning("an administrator lets this validator vote without the reports of all members")
+                log.warning("an administrator has allowed this validator to vote without reports from all members")
                 self.put_event(MissingReportsWaived())
             if peers_asked and monotonic_ms() - started_ms > GRACE_MS and (blocker := self.blocker()) != logged_blocker:
                 logged_blocker = blocker
-                log.warning("vote recovery: %s", blocker or "this validator has the reports that it needs")
+                log.warning("vote recovery: %s", blocker or "this validator has received all required reports")
             try:
                 async with asyncio.timeout(_poll_seconds(started_ms)):
                     await self._wake.wait()
@@ -170,7 +178,7 @@ class VoteReportExchange:
         try:
             event = await self._fetch_report(peer_id)
         except AgentWorldError as error:
-            log.debug("no vote report from %s: %s", peer_id, error)
+            log.debug("failed to get a vote report from %s: %s", peer_id, error)
             if self._is_member(peer_id):
                 await asyncio.sleep(_poll_seconds(started_ms))
             else:

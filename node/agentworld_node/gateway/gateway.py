@@ -269,8 +269,8 @@ class GatewayRole:
         rate_key, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()
         if not self._rate_limiter.take(rate_key, now_ms=now_ms):
             wait_ms = max(1, self._rate_limiter.wait_ms(rate_key, now_ms=now_ms))
-            message = f"{action.actor_id} may submit {rate} actions a second"
-            remedy = f"send it again after {wait_ms} ms"
+            message = f"rate limit exceeded: {action.actor_id} may submit {rate} actions per second"
+            remedy = f"retry after {wait_ms} ms"
             blocked_actors[action.actor_id] = RateLimited(message, remedy=remedy, retry_after_ms=wait_ms)
 
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
@@ -316,7 +316,11 @@ class GatewayRole:
             except (Busy, ActorLimit):
                 to_retry.append(saved)
             except AgentWorldError as error:
-                log.info("action %s waited before the restart and can no longer be committed: %s", action_id, error)
+                log.info(
+                    "dropped action %s, which was pending before the restart and can no longer be committed: %s",
+                    action_id,
+                    error,
+                )
                 # If the ledger started from a snapshot, the action may have been committed before it. Only other nodes
                 # have that receipt, so this node must not report the action as refused.
                 if self.ledger.start_height == 1:
@@ -351,10 +355,13 @@ class GatewayRole:
         receipt = self._lookup(action_id)
         if receipt is None:
             raise self._drop_reasons.get(action_id) or NotFound(
-                "this node does not know the action",
+                "action not found on this node",
                 field="action_id",
                 value=action_id,
-                remedy="it may be waiting at another node; submit it again, it will count once",
+                remedy=(
+                    "it may be pending on another node. It is safe to submit it again, because an action is executed "
+                    "at most once"
+                ),
             )
         return receipt
 
@@ -364,8 +371,8 @@ class GatewayRole:
     def _admission_error(self) -> AgentWorldError | None:
         """Return the error with which all new actions are refused now, or None if the node accepts actions."""
         if self.only_observes:
-            remedy = "submit it to a gateway or a validator of the world"
-            return Unsupported("this node observes the world and takes no actions", remedy=remedy)
+            remedy = "submit the action to a gateway or a validator of the world"
+            return Unsupported("this node is an observer and does not accept actions", remedy=remedy)
         if self.stopping.is_set():
             # The error is retryable, because the same address may lead to other nodes, or to this one after its
             # restart.
@@ -514,15 +521,15 @@ class GatewayRole:
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
-            self._count_refused(Busy("the peer has sent what no honest node passes on"))
+            self._count_refused(Busy("the peer is banned for relaying invalid actions"))
             return False
         # An encoded message ends with the public key of its last action, which identifies the client without any
         # decoding.
         client, _ = self._peer_origins.get(peer_id, payload[-PUBLIC_KEY_BYTES:])
         for _ in range(self._gossip_queue.make_room(peer_id, payload, client=client)):
-            self._count_refused(Busy("too many messages wait"))
+            self._count_refused(Busy("the gossip queue is full"))
         if not self._gossip_queue.put(peer_id, payload, client=client):
-            self._count_refused(Busy("too many messages wait"))
+            self._count_refused(Busy("the gossip queue is full"))
         return True
 
     async def _process_gossip_forever(self) -> None:
@@ -748,7 +755,7 @@ class GatewayRole:
         try:
             check_actor(self._deduplicator.actors(), action, register_pending=True)
         except AgentWorldError as error:
-            log.info("action %s can no longer be committed: %s", action.action_id, error)
+            log.info("dropped action %s, which can no longer be committed: %s", action.action_id, error)
             self._drop(action.action_id, error)
 
     def _drop_expired(self) -> None:
@@ -757,7 +764,7 @@ class GatewayRole:
         for action in expired:
             self._drop(action.action_id, _expired_error(action.action_id, self.mempool.limits.expiry_ms))
         if expired:
-            log.warning("%d actions have waited for too long, and were dropped", len(expired))
+            log.warning("dropped %d expired actions from the mempool", len(expired))
             self.metrics.count("agentworld_actions_expired_total", len(expired))
             self.validator.work_changed()
 
@@ -804,15 +811,19 @@ def _original_dropped_error() -> Busy:
 
     The action was not verified, because it looked like a duplicate. It therefore cannot take the first copy's place.
     """
-    return Busy("a copy of the action waited here until just now", field="action_id", remedy="submit it again")
+    return Busy(
+        "an earlier copy of the action has just been dropped from the mempool",
+        field="action_id",
+        remedy="submit it again",
+    )
 
 
 def _expired_error(action_id: str, expiry_ms: int) -> Expired:
     return Expired(
-        f"the action has waited here for more than {expiry_ms / 1000:g} s and is forgotten",
+        f"the action expired after more than {expiry_ms / 1000:g} s in this node's mempool",
         field="action_id",
         value=action_id,
-        remedy="submit it again, it will count once; another node may still have it",
+        remedy="submit it again. Another node may still have it, but an action is executed at most once",
     )
 
 

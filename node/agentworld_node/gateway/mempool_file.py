@@ -46,7 +46,7 @@ class MempoolPersistence:
         self._unrestored = await asyncio.to_thread(self.file.load)
         self._loaded = True
         if self._unrestored:
-            log.info("%d actions waited when the node was stopped; they are checked again", len(self._unrestored))
+            log.info("verifying %d actions that were pending when the node stopped", len(self._unrestored))
             await self._restore_remaining()
 
     async def run(self) -> None:
@@ -60,7 +60,11 @@ class MempoolPersistence:
         try:
             self.file.remove()  # not in a thread, where it could delete the file that a shutdown has just written
         except OSError as error:
-            log.warning("%s cannot be removed; it is taken up again, which changes nothing: %s", self.file.path, error)
+            log.warning(
+                "failed to remove %s, so it will be loaded again at the next start, which is harmless: %s",
+                self.file.path,
+                error,
+            )
 
     async def save(self) -> None:
         """Write the mempool and any actions that are not yet restored to the file, or delete it if there are none.
@@ -73,11 +77,11 @@ class MempoolPersistence:
         try:
             if actions:
                 await asyncio.to_thread(self.file.write, actions)
-                log.info("%d waiting actions are kept for the next start", len(actions))
+                log.info("saved %d pending actions for the next start", len(actions))
             else:
                 await asyncio.to_thread(self.file.remove)
         except OSError as error:
-            log.warning("%d waiting actions could not be kept for the next start: %s", len(actions), error)
+            log.warning("failed to save %d pending actions for the next start: %s", len(actions), error)
 
     async def _restore_remaining(self) -> None:
         """Try once to restore each remaining saved action, and keep the ones that do not fit yet."""
@@ -89,7 +93,7 @@ class MempoolPersistence:
             self._unrestored = [*self._unrestored[len(chunk) :], *to_retry]
             remaining -= len(chunk)
         if self._unrestored:
-            log.info("%d actions of the last run wait for room in the mempool", len(self._unrestored))
+            log.info("%d saved actions are waiting for space in the mempool", len(self._unrestored))
 
 
 # The file starts with the BLAKE3 digest of the rest, which is a map in deterministic CBOR. Its content is not trusted:
@@ -144,9 +148,9 @@ class MempoolFile:
                 return []
             world_id, actions = content
             if world_id != self.world_id:
-                raise PoolDamaged("holds actions of another world", field=str(self.path), value=world_id)
+                raise PoolDamaged("contains actions of a different world", field=str(self.path), value=world_id)
         except (AgentWorldError, OSError) as error:
-            log.warning("the waiting actions of the last run are not taken up: %s: %s", self.path, error)
+            log.warning("failed to load the saved pending actions from %s: %s", self.path, error)
             self._set_aside("newer" if isinstance(error, NewerFormat) else "damaged")
             return []
         return actions
@@ -174,9 +178,9 @@ class MempoolFile:
             new_path = unused_path(self.files, self.path, reason)
             self.files.rename(self.path, new_path)
             self.files.sync_dir(self.path.parent)
-            log.warning("it has been set aside as %s", new_path)
+            log.warning("renamed the unusable mempool file to %s", new_path)
         except OSError as error:
-            log.warning("%s cannot be set aside: %s", self.path, error)
+            log.warning("failed to rename the unusable mempool file %s: %s", self.path, error)
 
 
 def read_mempool_file(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list[SavedAction]] | None:
@@ -189,23 +193,23 @@ def read_mempool_file(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[s
         return None
     size = files.size(path)
     if size is None or size > MAX_FILE_BYTES:
-        raise PoolDamaged(f"is no file of at most {MAX_FILE_BYTES} bytes", field=str(path))
+        raise PoolDamaged(f"is not a regular file of at most {MAX_FILE_BYTES} bytes", field=str(path))
     data = files.read(path)
     body = data[_DIGEST_BYTES:]
     if digest(body) != data[:_DIGEST_BYTES]:
-        raise PoolDamaged("does not have the digest that it says", field=str(path))
+        raise PoolDamaged("does not match its checksum", field=str(path))
     try:
         document: Any = decode_value(body, limit=MAX_FILE_BYTES)
         if document["format"] != _FORMAT.format(_FORMAT_VERSION):
             name, _, number = str(document["format"]).rpartition("-")
             if f"{name}-{{}}" == _FORMAT and number.isdecimal():
-                raise NewerFormat("the file of waiting actions", number, known=_FORMAT_VERSION, field=str(path))
-            raise PoolDamaged("has another format", field=str(path), value=document["format"])
+                raise NewerFormat("the mempool file", number, known=_FORMAT_VERSION, field=str(path))
+            raise PoolDamaged("has an unknown format", field=str(path), value=document["format"])
         return str(document["world"]), [_parse_saved_action(item) for item in document["actions"]]
     except (NewerFormat, PoolDamaged):
         raise
     except (AgentWorldError, KeyError, TypeError, ValueError) as error:
-        raise PoolDamaged(f"is not what a node writes: {error}", field=str(path)) from error
+        raise PoolDamaged(f"is not a valid mempool file: {error}", field=str(path)) from error
 
 
 def _parse_saved_action(item: Mapping[str, Any]) -> SavedAction:
@@ -213,16 +217,16 @@ def _parse_saved_action(item: Mapping[str, Any]) -> SavedAction:
     action = decode(ActionEnvelope, item["action"])
     source, waited_ms, own, accepted_at_ms = (item[name] for name in ("source", "waited_ms", "own", "accepted_at_ms"))
     if type(source) is not str or type(own) is not bool:
-        raise ValueError("source must be text, and own true or false")
+        raise ValueError("source must be a string, and own must be a boolean")
     # The bound is lower than the encoding allows, so that the value can be saved again after more time has passed.
     if type(waited_ms) is not int or not 0 <= waited_ms < 2**63:
-        raise ValueError(f"waited_ms must be a time, not {waited_ms!r}")
+        raise ValueError(f"waited_ms must be a duration in milliseconds, not {waited_ms!r}")
     if type(accepted_at_ms) is not int or not -(2**63) <= accepted_at_ms < 2**63:
-        raise ValueError(f"accepted_at_ms must be a time, not {accepted_at_ms!r}")
+        raise ValueError(f"accepted_at_ms must be a timestamp in milliseconds, not {accepted_at_ms!r}")
     # Earlier releases neither write nor read these two fields.
     client, sender = item.get("client", 0), item.get("sender", 0)
     if not all(type(number) is int and 0 <= number < 2**64 for number in (client, sender)):
-        raise ValueError(f"client and sender must be unsigned numbers, not {client!r} and {sender!r}")
+        raise ValueError(f"client and sender must be unsigned integers, not {client!r} and {sender!r}")
     return SavedAction(
         action=action,
         source=source,

@@ -78,7 +78,10 @@ class FileLeaseStore:
             raise self._io_error("read", error) from error
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise NotAvailable(
-                f"the lease cannot be read: {error}", field="lease.path", value=self._path, remedy="repair the folder"
+                f"the lease cannot be read: {error}",
+                field="lease.path",
+                value=self._path,
+                remedy="repair the lease directory",
             ) from error
 
     def _guarded_write(self, update: LeaseWrite) -> LeaseRecord | None:
@@ -109,7 +112,7 @@ class FileLeaseStore:
                     self._record_seen_at is not None
                     and time.monotonic() < self._record_seen_at + VANISHED_GRACE_SECONDS
                 ):
-                    raise FileNotFoundError("it was there a moment ago, and has been deleted")
+                    raise FileNotFoundError("the lease record has just been deleted")
                 return None
             self._record_seen_at = time.monotonic()
             try:
@@ -117,7 +120,7 @@ class FileLeaseStore:
             except FileNotFoundError:
                 continue  # Other processes have written several versions since the listing, and deleted this one.
             return _parse_record(text, str(versions[-1]))
-        raise FileNotFoundError("the record changes faster than it can be read")
+        raise FileNotFoundError("the lease record is changing faster than it can be read")
 
     def _create_version(self, record: LeaseRecord, *, durable: bool) -> bool:
         """Create the symbolic link for a new version of the lease record. Return False if another process was first."""
@@ -160,10 +163,10 @@ def _parse_record(text: str, version: str) -> LeaseRecord:
     fields = json.loads(text)
     holder, term, duration_ms = fields["holder"], fields["term"], fields["duration_ms"]
     if not (holder is None or type(holder) is str):
-        raise ValueError(f"holder must be the id of a node or null, not {holder!r}")
+        raise ValueError(f"holder must be a node ID or null, not {holder!r}")
     for number in (term, duration_ms):
         if type(number) is not int or not -(2**63) <= number < 2**63:
-            raise ValueError(f"term and duration_ms must be whole numbers of 64 bits, not {number!r}")
+            raise ValueError(f"term and duration_ms must be 64-bit integers, not {number!r}")
     return LeaseRecord(holder=holder, term=term, duration_ms=duration_ms, version=version)
 
 

@@ -75,7 +75,12 @@ class KubernetesLeases:
         owners = ((self.get(lease) or {}).get("metadata") or {}).get("ownerReferences") or []
         owner = next((item for item in owners if item.get("kind") == "World"), None)
         if owner is None:
-            raise NotAvailable("no World owns the Lease", field="lease", value=lease, remedy="is the operator up?")
+            raise NotAvailable(
+                "the Lease is not owned by a World",
+                field="lease",
+                value=lease,
+                remedy="check that the operator is running",
+            )
         now, name = lease_time(), f"{owner['name']}.{suffix}"
         body = {
             "metadata": {"name": name, "namespace": self._namespace},
@@ -146,7 +151,9 @@ class KubernetesLeaseStore:
         """Return the lease record. Raise NotAvailable if the API call fails or the Lease object does not exist."""
         body = await _in_thread(self._leases.get, self._name)
         if body is None:
-            raise NotAvailable("there is no such Lease", field="lease", value=self._name, remedy="is the operator up?")
+            raise NotAvailable(
+                "the Lease does not exist", field="lease", value=self._name, remedy="check that the operator is running"
+            )
         self._last_body = body
         return parse_lease_record(body)
 
@@ -212,7 +219,7 @@ class LeaseWatch:
             # pykube parses any line of the response as an object, so garbage raises these too
             except (*API_ERRORS, AttributeError, RuntimeError, TypeError) as error:
                 if not (received_event or error_logged or self._stopped.is_set()):
-                    log.info("Lease %s cannot be watched, and is only read from time to time: %s", self._name, error)
+                    log.info("failed to watch Lease %s, falling back to polling: %s", self._name, error)
                     error_logged = True
             if received_event:
                 error_logged = False  # the watch has worked, so log its next failure again
@@ -250,4 +257,4 @@ async def _in_thread(function: Any, *arguments: Any) -> Any:
     try:
         return await asyncio.to_thread(function, *arguments)
     except API_ERRORS as error:
-        raise NotAvailable(f"the Kubernetes API refused or did not answer: {error}") from error
+        raise NotAvailable(f"the request to the Kubernetes API failed: {error}") from error

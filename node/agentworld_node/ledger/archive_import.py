@@ -67,9 +67,9 @@ def _locked_work_dir(target: Path) -> Iterator[Path]:
     """
     hidden_dir = target.with_name(f".{target.name}.import")
     work_dir = hidden_dir / "replayed"
-    with typed_errors("creating the folder for the import", hidden_dir):
+    with typed_errors("creating the import directory", hidden_dir):
         create_dirs(LOCAL_FILES, hidden_dir)
-        lock = take_lock(LOCAL_FILES.lock, hidden_dir / "lock", activity="imports into this folder")
+        lock = take_lock(LOCAL_FILES.lock, hidden_dir / "lock", activity="is importing into this directory")
     with closing(lock):
         try:
             yield work_dir
@@ -116,7 +116,7 @@ async def import_world(
                 verifier.resume(ledger.chain, actions=ledger.count_actions(), certificate=certificate)
             await _replay(source, verifier, ledger, up_to=up_to, progress=progress)
         final_check(verifier.chain)
-        with typed_errors("creating the folder of the node", target.parent):
+        with typed_errors("creating the data directory", target.parent):
             create_dirs(LOCAL_FILES, target.parent)
         return await _finish(work_dir, target, verifier.report(), origin=origin)
     except NotAvailable:
@@ -138,7 +138,7 @@ def _reopen(work_dir: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger
     try:
         ledger = Ledger.open(work_dir, genesis, sandbox=sandbox, files=ResumableFiles())
     except AgentWorldError as error:
-        log.warning("cannot resume the interrupted replay, so it starts at the genesis: %s", error)
+        log.warning("failed to resume the interrupted replay, restarting from the genesis: %s", error)
         return None
     # A damaged world database has been rebuilt from its readable parts, and may have gaps.
     if ledger.first_height != 1 or any(work_dir.glob(f"{WORLD_DB}.damaged-*")):
@@ -182,7 +182,7 @@ async def _finish(work_dir: Path, target: Path, report: VerificationReport, *, o
     about: dict[str, str | int] = {"epoch": report.epoch, "height": report.height, "block_hash": report.block_hash}
     audit.add(RESTORE, about, APPLIED, reason=f"from {origin}", asked_by="import")
     audit.close()
-    with typed_errors("putting the folder in place", target):
+    with typed_errors("moving the data directory into place", target):
         await asyncio.to_thread(sync_tree, work_dir)
         # If another process has filled the target meanwhile, this fails: rename only replaces an empty directory.
         LOCAL_FILES.rename(work_dir, target)
@@ -206,7 +206,7 @@ def _check_target(data_dir: Path) -> Path:
         raise InvalidField(f"cannot be read: {error.strerror}", field="data", value=data_dir) from error
     if is_occupied:
         raise InvalidField(
-            "is not an empty folder", field="data", value=data_dir, remedy="give one that is new or empty"
+            "is not an empty directory", field="data", value=data_dir, remedy="specify a new or empty directory"
         )
     return data_dir.absolute()
 

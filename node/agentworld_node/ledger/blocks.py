@@ -181,7 +181,7 @@ def snapshot_blobs(block: WorldBlock | None, world: WorldFile) -> list[str]:
     try:
         manifest = load_manifest(reference, world.get)
     except AgentWorldError as error:
-        log.warning("the snapshot of height %d cannot be read: %s", block.height, error)
+        log.warning("failed to read the snapshot at height %d: %s", block.height, error)
         return [reference]
     return [reference, *(chunk.content_hash for chunk in manifest.chunks)]
 

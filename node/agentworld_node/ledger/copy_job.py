@@ -166,7 +166,7 @@ def readable_rows(damaged: Path, table: str, key_column: str, *, after: int) -> 
             return
         except format_v1.Unreadable as error:
             if step == 1:
-                log.warning("a part of the table %s behind %d cannot be read: %s", table, next_key, error)
+                log.warning("failed to read part of the table %s after key %d: %s", table, next_key, error)
             next_key, step = next_key + step, 2 * step
 
 
@@ -179,7 +179,7 @@ def skip_if_unreadable(description: str) -> Iterator[None]:
     try:
         yield
     except format_v1.Unreadable as error:
-        log.warning("%s cannot be read, and is left out: %s", description, error)
+        log.warning("skipping %s, which cannot be read: %s", description, error)
 
 
 def content_batches(source: Path, *, after: int) -> Iterator[Sequence[tuple[Any, ...]]]:

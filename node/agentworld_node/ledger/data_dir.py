@@ -63,9 +63,9 @@ class DataDir:
         databases.
         """
         progress = progress or StartupProgress()
-        with typed_errors("opening the data folder", path):
+        with typed_errors("opening the data directory", path):
             create_dirs(files, (path / LOCK).parent)
-            lock = take_lock(files.lock, path / LOCK, activity="uses this data folder")
+            lock = take_lock(files.lock, path / LOCK, activity="is using this data directory")
         with contextlib.ExitStack() as stack:
             stack.callback(lock.close)
             copy_id = files.identity(path / LOCK)
@@ -86,7 +86,7 @@ class DataDir:
             stored_genesis = world.fact(GENESIS)
             if genesis_hash is not None and stored_genesis not in (None, genesis_hash):
                 raise wrong_genesis_error(path, stored_genesis, genesis_hash)
-            with typed_errors("writing into the data folder", path):
+            with typed_errors("writing to the data directory", path):
                 install_guard(path, files=files)
             world.set_facts(**{VOTED: "yes", IN_USE: copy_id})
             stack.pop_all()
@@ -107,7 +107,11 @@ class DataDir:
             try:
                 self.world.set_facts(**{IN_USE: "damaged" if self.world.is_damaged else ""})
             except AgentWorldError as error:
-                log.warning("%s is read once when it is opened again: %s", self.path, error)
+                log.warning(
+                    "failed to mark %s as cleanly closed, so it may be checked in full at the next start: %s",
+                    self.path,
+                    error,
+                )
 
     def __enter__(self) -> Self:
         return self
@@ -154,8 +158,8 @@ def read_stopped_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterat
     """
     check_data_dir(path)
     with contextlib.ExitStack() as stack:
-        with typed_errors("opening the data folder", path), contextlib.suppress(FileNotFoundError):
-            lock = take_lock(files.lock_shared, path / LOCK, activity="uses this data folder")
+        with typed_errors("opening the data directory", path), contextlib.suppress(FileNotFoundError):
+            lock = take_lock(files.lock_shared, path / LOCK, activity="is using this data directory")
             stack.callback(lock.close)
         yield stack.enter_context(read_world(path, exclusive=True))
 
@@ -169,8 +173,8 @@ def find_data_dir(path: Path) -> Path:
     candidates = (path, path / "data", *path.glob("nodes/*/data"))
     data_dirs = [candidate for candidate in candidates if (candidate / WORLD_DB).exists() or needs_migration(candidate)]
     if not data_dirs:
-        remedy = "name the folder of `agentworld up`, or the one that holds a node's world.sqlite"
-        raise NotFound("is neither of a world nor of a node", field="source", value=path, remedy=remedy)
+        remedy = "specify the directory that `agentworld up` uses, or the directory that contains a node's world.sqlite"
+        raise NotFound("is not a world directory or a node's data directory", field="source", value=path, remedy=remedy)
     return max(data_dirs, key=_block_data_bytes)
 
 
@@ -188,21 +192,21 @@ def check_data_dir(path: Path) -> None:
     if (path / WORLD_DB).exists() or needs_migration(path):
         return
     nodes = sorted(item.parent for item in path.glob("nodes/*/data") if item.is_dir())
-    remedy = "name the folder that holds a node's world.sqlite"
+    remedy = "specify the directory that contains a node's world.sqlite"
     if nodes:
-        remedy = "name one of its nodes: " + ", ".join(str(item / "data") for item in nodes)
+        remedy = "specify the data directory of one of its nodes: " + ", ".join(str(item / "data") for item in nodes)
     elif (path / "data" / LOCK).parent.is_dir():
-        remedy = f"name {path / 'data'}"
-    raise NotFound("is not the data folder of a node", field="--node-data", value=path, remedy=remedy)
+        remedy = f"specify {path / 'data'}"
+    raise NotFound("is not a node's data directory", field="--node-data", value=path, remedy=remedy)
 
 
 def wrong_genesis_error(data_dir: object, actual: str, expected: str) -> InvalidField:
     """Return the error for a data directory that belongs to a world with a different genesis."""
     return InvalidField(
-        "holds a world with another genesis",
+        "contains a world with a different genesis",
         field="data_folder",
         value=data_dir,
-        remedy=f"use another data folder for genesis {expected} (this one has {actual})",
+        remedy=f"use a different data directory for genesis {expected} (this one has genesis {actual})",
     )
 
 

@@ -452,7 +452,10 @@ class Ledger:
     def check_executes(self) -> None:
         """Raise Unsupported if this node only stores blocks, and so has no world state."""
         if not self.executes:
-            raise Unsupported("this node only stores blocks, and has no state", remedy="ask a gateway or a validator")
+            raise Unsupported(
+                "this node only stores blocks and has no world state",
+                remedy="send the request to a gateway or a validator",
+            )
 
     def blob(self, content_hash: str) -> bytes:
         """Return a stored blob, or the code of a module, by content id. Raises BlobNotFound or BlobCorrupt."""
@@ -551,7 +554,7 @@ class Ledger:
         """
         row = self._row_at(height)
         if row is None:
-            raise StateMismatch("is not committed here", field="height", value=height)
+            raise StateMismatch("is not committed on this node", field="height", value=height)
         block = read_block(self._world, row)
         content_ids = [ref.blob_hash for ref in block_refs(row, block)]
         if block.snapshot_ref is not None and self.has_blob(block.snapshot_ref):
@@ -569,7 +572,7 @@ class Ledger:
         """
         row = self._row_at(height)
         if row is None:
-            raise NotFound("is not committed here", field="height", value=height)
+            raise NotFound("is not committed on this node", field="height", value=height)
         return row.block_hash, row.certificate_hash
 
     def has_blob(self, content_hash: str) -> bool:
@@ -591,7 +594,7 @@ class Ledger:
         """
         bundle = self.bundle(height)
         if bundle is None:
-            raise NotFound("is not committed here", field="height", value=height)
+            raise NotFound("is not committed on this node", field="height", value=height)
         receipts = self._receipts.get(height)
         if receipts is None:
             receipts = decode_receipts(self._required_blob(bundle.block.receipts_root))
@@ -641,17 +644,17 @@ class Ledger:
         self._check_not_pruned(height)
         block = self.block(height)
         if block is None:
-            raise NotFound("is not committed here", field="height", value=height)
+            raise NotFound("is not committed on this node", field="height", value=height)
         return block, iter_events(block.segments, self._required_blob)
 
     def _check_not_pruned(self, height: int) -> None:
         """Raise NotFound if a height is below this node's first block."""
         if 0 < height < self.first_height:
             raise NotFound(
-                f"this node has the blocks from height {self.first_height} on",
+                f"this node only has the blocks from height {self.first_height} onward",
                 field="height",
                 value=height,
-                remedy="ask a node that stores the whole history",
+                remedy="use a node that stores the full history",
             )
 
     def _parts(self, height: int) -> tuple[bytes, bytes, bytes] | None:
@@ -751,7 +754,9 @@ class Ledger:
                 return False
             own_directories = self.chain.directories
             if chain.directories[: len(own_directories)] != own_directories:
-                raise StateMismatch("are not those of this node", field="directories", value=len(own_directories))
+                raise StateMismatch(
+                    "do not match this node's membership directories", field="directories", value=len(own_directories)
+                )
             directories = create_log_start(chain).directories
             needed = [*(ref.blob_hash for ref in result_refs(block)), *snapshot_blobs(block, world)]
             self._check_stored([*needed, *(item.content_hash for item in directories)])
@@ -780,7 +785,11 @@ class Ledger:
         """
         async with self._history_lock:
             if bundles[-1].block.height != self.first_height - 1:
-                raise StateMismatch("is not the height before the first one", field="height", value=self.first_height)
+                raise StateMismatch(
+                    "the backfilled blocks must end right before this node's first block",
+                    field="height",
+                    value=self.first_height,
+                )
             first = bundles[0].block.height
             self._check_stored(ref.blob_hash for bundle in bundles for ref in result_refs(bundle.block))
 
@@ -846,7 +855,7 @@ class Ledger:
                 if chain is not self.chain and self.is_replaced_by(chain.directories[-1].directory, height):
                     # A rekey is only for validators that have lost their keys. If a working validator accepted its own
                     # replacement, governance could create a second history of the world.
-                    message = "replaces validators that have lost their keys, and this one has not"
+                    message = "replaces validators that have lost their keys, but this validator still has its key"
                     raise StateMismatch(message, field="batch.directory", value=height)
                 execution = await self._replay(bundle)
             chain = self._with_scheduled_rekey(execution.chain_after(bundle.block))
@@ -884,7 +893,9 @@ class Ledger:
 
     def _start_snapshot_task(self, block: WorldBlock) -> None:
         if self._snapshot_task is not None and not self._snapshot_task.done():
-            log.warning("the snapshot of height %d is left out: the one before is still being written", block.height)
+            log.warning(
+                "skipping the snapshot at height %d: the previous snapshot is still being written", block.height
+            )
             return
         self._snapshot_task = asyncio.get_running_loop().create_task(self._record_snapshot(block), name="snapshot")
 
@@ -892,12 +903,12 @@ class Ledger:
         """Record a block's snapshot as complete, so that a restart can use it, and start deleting older data."""
         try:
             if not await asyncio.to_thread(has_snapshot, block, self._world):
-                log.warning("the snapshot of height %d is not here whole", block.height)
+                log.warning("the snapshot at height %d is incomplete", block.height)
                 return
             await self.persistence.write(lambda: self._world.put_snapshot(block.height))
         except AgentWorldError as error:
             # The ledger has already been marked as failed, which notifies the waiting tasks.
-            log.error("the snapshot of height %d failed: %s", block.height, error)  # noqa: TRY400
+            log.error("failed to write the snapshot at height %d: %s", block.height, error)  # noqa: TRY400
         else:
             if self._cleanup_task is None or self._cleanup_task.done():
                 self._cleanup_task = asyncio.get_running_loop().create_task(self._clean_up(), name="remove-old")
@@ -906,4 +917,4 @@ class Ledger:
         try:
             await self.retention.apply()
         except AgentWorldError as error:
-            log.error("old snapshots and blocks cannot be removed: %s", error)  # noqa: TRY400
+            log.error("failed to remove old snapshots and blocks: %s", error)  # noqa: TRY400

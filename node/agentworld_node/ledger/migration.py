@@ -201,13 +201,13 @@ def _import_blocks(data_dir: Path, job: CopyJob) -> None:
     """Copy the format 1 index and pins, and then take any blocks that the index is missing from the block log."""
     world, index, pins = job.world, data_dir / format_v1.INDEX, data_dir / format_v1.PINS
     if index.exists():
-        with skip_if_unreadable(f"{format_v1.INDEX} of an earlier release"):
+        with skip_if_unreadable(f"the legacy file {format_v1.INDEX}"):
             # Copy the block rows last. The log supplies receipts and a directory only for a block that has no row yet.
             copy_receipts(index, _LEGACY_RECEIPTS, job)
             world.insert("directories", format_v1.rows(index, _LEGACY_DIRECTORIES))
             copy_blocks(index, _LEGACY_BLOCKS, job)
     if pins.exists():
-        with skip_if_unreadable(f"{format_v1.PINS} of an earlier release"), world.transaction():
+        with skip_if_unreadable(f"the legacy file {format_v1.PINS}"), world.transaction():
             for table, query in _LEGACY_PINS.items():
                 world.insert(table, format_v1.rows(pins, query))
     delete_incomplete_blocks(job)

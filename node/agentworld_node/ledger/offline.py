@@ -40,7 +40,7 @@ class DataDirSource:
         """Return the genesis. Raises NotFound if the data directory has no blocks."""
         genesis_hash = self._world.fact(GENESIS)
         if genesis_hash is None or self._world.tip() is None:
-            raise NotFound("the folder has no block yet", field="source", value=self._data_dir)
+            raise NotFound("the data directory has no blocks yet", field="source", value=self._data_dir)
         return decode(Genesis, await self.blob(genesis_hash), limit=RECORD_LIMIT)
 
     async def tip(self) -> Tip | None:
@@ -60,14 +60,14 @@ class DataDirSource:
         elif text.isdecimal() and len(text) < 19:  # a longer number may overflow SQLite's integers
             row = self._row(int(text))
         if row is None:
-            raise NotFound("the folder has no such block", field="block", value=block)
+            raise NotFound("block not found in the data directory", field="block", value=block)
         return self._bundle(row)
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Return the height of the block with an action's receipt. Raises NotFound if the action is unknown."""
         location = self._world.locate_actions([check_hash(action_id, field="action_id")]).get(action_id)
         if location is None:
-            raise NotFound("the folder has no such action", field="action_id", value=action_id)
+            raise NotFound("action not found in the data directory", field="action_id", value=action_id)
         return location[0]
 
     async def directory(self, epoch: int | None = None) -> Directory:
@@ -78,7 +78,7 @@ class DataDirSource:
         if wanted_epoch == genesis_directory.epoch:
             return genesis_directory
         if wanted_epoch not in carried:
-            raise NotFound("there is no such epoch", field="epoch", value=epoch)
+            raise NotFound("epoch not found in the data directory", field="epoch", value=epoch)
         return decode(Directory, await self.blob(carried[wanted_epoch]), limit=RECORD_LIMIT)
 
     async def blob(self, content_hash: str) -> bytes:
@@ -97,8 +97,10 @@ class DataDirSource:
     def _row(self, height: int) -> BlockRow | None:
         first = self._world.fact(FIRST) or 1
         if 0 < height < first:
-            message = f"the folder has the blocks from height {first} on"
-            raise NotFound(message, field="height", value=height, remedy="use a folder that has the whole history")
+            message = f"the data directory only has the blocks from height {first} onward"
+            raise NotFound(
+                message, field="height", value=height, remedy="use a data directory that has the full history"
+            )
         return self._world.block_at(height)
 
     def _bundle(self, row: BlockRow) -> BlockBundle:
@@ -106,8 +108,8 @@ class DataDirSource:
             return read_bundle(self._world, row)
         except BlobNotFound as error:
             raise StorageFailed(
-                f"a part of block {row.height} is gone",
+                f"part of block {row.height} is missing",
                 field="source",
                 value=self._data_dir,
-                remedy=f"mend it: agentworld store repair --node-data {shlex.quote(str(self._data_dir))}",
+                remedy=f"to repair it, run: agentworld store repair --node-data {shlex.quote(str(self._data_dir))}",
             ) from error

@@ -52,14 +52,14 @@ class Persistence:
     def write_problem(self) -> WriteProblem | None:
         """The reason why the node temporarily accepts no new work, or None if it does accept work."""
         if self.full and self._is_at_limit:
-            cause = "the data folder is full: it has reached spec.storage.maxBlobBytes"
-            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy="raise that limit")
+            cause = "the data directory is full: it has reached spec.storage.maxBlobBytes"
+            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy="increase that limit")
         if self.full:
-            remedy = "free space or enlarge the volume"
-            return WriteProblem(state=STORAGE_FULL, cause="the data folder is full", remedy=remedy)
+            remedy = "free up disk space or expand the volume"
+            return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=remedy)
         # Report the first locked file, if any. The dict is copied because this may run outside the event loop.
         for name in tuple(self._locked_files.values()):
-            remedy = "close the program that is writing to it (`fuser` names it)"
+            remedy = "close the program that is writing to the file (use `fuser` to find it)"
             return WriteProblem(state=STORAGE_LOCKED, cause=f"another process has locked {name}", remedy=remedy)
         return None
 
@@ -109,7 +109,7 @@ class Persistence:
             if not self.retries_writes:
                 raise
             if not self.full:
-                log.error("the data folder takes nothing more, waiting: %s", error)  # noqa: TRY400
+                log.error("the data directory is full; waiting for free space: %s", error)  # noqa: TRY400
             self.full, self._is_at_limit = True, False
             return False
         except Busy as error:
@@ -150,7 +150,7 @@ class Persistence:
         try:
             await self._run_in_thread(self._data_dir.world.checkpoint)
         except (StorageFull, Busy) as error:
-            log.warning("the world file takes in later what was written: %s", error)
+            log.warning("failed to checkpoint the world database, will retry later: %s", error)
         except AgentWorldError as error:
             self.fail(error)
 
@@ -161,9 +161,9 @@ class Persistence:
         """
         full = 0 < self.max_bytes <= self._data_dir.world.used_bytes
         if full and not self.full:
-            log.error("the data folder has reached spec.storage.maxBlobBytes: no new work is taken")
+            log.error("the data directory has reached spec.storage.maxBlobBytes; rejecting new actions")
         if self.full and not full:
-            log.info("the data folder takes data again")
+            log.info("the data directory has free space again")
         self.full = self._is_at_limit = full
 
     def close(self) -> None:

@@ -57,8 +57,8 @@ def open_world_file(
         _rebuild(path, files=files, progress=progress)
     target = _follow_link(path)
     # From here on the new file is the valid one, even if the process is killed.
-    log.warning("the damaged world file is kept as %s", set_aside(target, files=files))
-    with typed_errors("replacing the damaged world file", path):
+    log.warning("kept the damaged world database as %s", set_aside(target, files=files))
+    with typed_errors("replacing the damaged world database", path):
         _with_suffix(path, _CHECKED).unlink(missing_ok=True)
         os.replace(complete, target)
         files.sync_dir(target.parent)
@@ -68,7 +68,7 @@ def open_world_file(
 def set_aside(path: Path, *, files: FileSystem) -> Path:
     """Rename a damaged SQLite file and its WAL to ``NAME.damaged-N``, and return the new path."""
     new_path = unused_path(files, _follow_link(path), "damaged")
-    with typed_errors("setting a damaged file aside", path):
+    with typed_errors("renaming a damaged file", path):
         for suffix in _SQLITE_SUFFIXES:
             with contextlib.suppress(FileNotFoundError):
                 os.replace(_with_suffix(path, suffix), _with_suffix(new_path, suffix))
@@ -95,7 +95,10 @@ def _open_and_check(
     try:
         is_suspect = world.fact(IN_USE) not in (None, "", copy_id)
         if is_suspect:
-            log.info("checking all of %s, because it is damaged or was copied while a node used it", path)
+            log.info(
+                "running a full integrity check of %s, because it is damaged or was copied while a node was using it",
+                path,
+            )
         if is_suspect or force_check or _with_suffix(path, _CHECKED).exists():
             _check(world, path, is_suspect=is_suspect, files=files, progress=progress)
     except BaseException:
@@ -115,7 +118,7 @@ def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem,
         steps.append(partial(_check_no_gap, world, path))
     # The position has a file of its own, because writing to a damaged database could destroy more of it.
     position_file = _with_suffix(path, _CHECKED)
-    with typed_errors("checking the world file", path):
+    with typed_errors("checking the world database", path):
         identity = files.identity(path)
         saved = position_file.read_text(errors="replace") if position_file.exists() else ""
         saved_identity, _, count = saved.rpartition(" ")
@@ -126,13 +129,17 @@ def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem,
             try:
                 position_file.write_text(f"{identity} {number}")
             except OSError as error:
-                log.warning("the check cannot resume after a restart: %s: %s", position_file, error.strerror)
+                log.warning(
+                    "failed to save the progress of the integrity check, so it cannot resume after a restart: %s: %s",
+                    position_file,
+                    error.strerror,
+                )
         position_file.unlink(missing_ok=True)
 
 
 def _check_no_gap(world: WorldFile, path: Path) -> None:
     if has_gap(world):
-        raise WorldFileDamaged("rows of blocks are gone", file=path)
+        raise WorldFileDamaged("some blocks are missing from the index", file=path)
 
 
 def _can_resume_rebuild(path: Path, *, files: FileSystem) -> bool:
@@ -170,5 +177,5 @@ def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> Non
     except WorldFileDamaged:
         _delete_unfinished(path)  # the new file is damaged too, and every start that resumes it would fail
         raise
-    with typed_errors("replacing the damaged world file", path):
+    with typed_errors("replacing the damaged world database", path):
         os.replace(unfinished, _with_suffix(path, _COMPLETE))

@@ -61,7 +61,7 @@ class Recovery:
                     sandbox=self._sandbox,
                 )
             except AgentWorldError as error:
-                log.warning("the snapshot of height %d cannot be used: %s", height, error)
+                log.warning("failed to load the snapshot at height %d: %s", height, error)
         if (first := self._world.fact(FIRST) or 1) > 1:
             raise HistoryMissing(self._world.data_dir, first_height=first)
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
@@ -112,10 +112,12 @@ class Recovery:
                 chain = execution.chain_after(bundle.block)
             except StateMismatch as error:
                 raise StateMismatch(
-                    f"executing the blocks again does not give block {height}: {error.message}",
+                    f"replaying the stored blocks does not reproduce block {height}: {error.message}",
                     field="data_folder",
                     value=self._world.data_dir,
-                    remedy="run the version that wrote this folder; nothing in it was changed",
+                    remedy=(
+                        "run the version of agent-world that wrote this data directory. The directory was not modified"
+                    ),
                 ) from error
             yield bundle, execution
 
@@ -129,7 +131,9 @@ class Recovery:
 
     def _drop_from(self, height: int, error: AgentWorldError) -> None:
         """Drop an unreadable block and all later ones, so that the node fetches them from its peers again."""
-        log.error("block %d cannot be read; it and all behind it have to come from other nodes: %s", height, error)
+        log.error(
+            "failed to read block %d, so it and all later blocks must be fetched from other nodes: %s", height, error
+        )
         if height <= (self._world.fact(FIRST) or 1):  # no valid block remains, so reset the ledger to empty
             height = 1
             self._world.set_facts(**{FIRST: 1, BEGUN_AT: 1})
@@ -138,7 +142,7 @@ class Recovery:
     def _row(self, height: int) -> BlockRow:
         row = self._world.block_at(height)
         if row is None:
-            raise StateMismatch("is not here", field="block", value=height)
+            raise StateMismatch("is missing from the data directory", field="block", value=height)
         return row
 
     def _directories(self) -> list[Directory]:

@@ -117,7 +117,7 @@ class Retention:
         try:
             self._drop_snapshots()
         except StorageFull as error:
-            log.warning("old snapshots stay until the next one is made: %s", error)
+            log.warning("failed to remove old snapshots, will retry after the next snapshot: %s", error)
 
     async def apply(self) -> None:
         """Delete the snapshots and blocks that are no longer retained, and shrink the database."""
@@ -189,7 +189,12 @@ class Retention:
                 refs = block_refs(row, block)
                 action_ids = [item.action_id for item in read_receipts(world, block)]
             except AgentWorldError as error:
-                log.warning("of the old block %d some blobs stay until `agentworld store gc`: %s", row.height, error)
+                log.warning(
+                    "failed to remove some blobs of pruned block %d, which remain until you run `agentworld store "
+                    "gc`: %s",
+                    row.height,
+                    error,
+                )
                 refs, action_ids = [], []
             world.delete(ref.blob_hash for ref in refs if ref.blob_hash != NO_RECEIPTS)
             world.remove_block(row.height, action_ids)

@@ -62,7 +62,7 @@ def salvage(damaged: Path, world: WorldFile, *, source: str = "", progress: Star
         job.report("copying pins and revocations")
         with job.batch():
             for table in ("facts", "statements", "directories", "snapshots", "pins", "pinned"):
-                with skip_if_unreadable(f"a part of the table {table}"):
+                with skip_if_unreadable(f"part of the table {table}"):
                     for row in format_v1.rows(damaged, f"SELECT * FROM {table}"):  # noqa: S608
                         world.insert(table, [row])
     copy_blobs(damaged, job)
@@ -90,7 +90,7 @@ def _copy_index(damaged: Path, job: CopyJob) -> bool:
         for table in ("directories", "snapshots"):
             job.world.insert(table, format_v1.rows(damaged, f"SELECT * FROM {table}"))  # noqa: S608
     except format_v1.Unreadable as error:
-        log.warning("deriving the index of blocks from their contents, because it is damaged: %s", error)
+        log.warning("the block index is damaged, rebuilding it from the stored blocks: %s", error)
         return False
     return not has_gap(job.world)
 
@@ -118,4 +118,6 @@ def _index_block(world: WorldFile, blobs: Sequence[bytes]) -> None:
             if bundle.block.snapshot_ref is not None:
                 world.put_snapshot(bundle.block.height)
         except AgentWorldError as error:
-            log.info("the rows of a block must have been read, as they do not follow from its place: %s", error)
+            log.info(
+                "failed to derive a block's index rows from its blobs, relying on the rows that were copied: %s", error
+            )

@@ -25,9 +25,9 @@ def create_waiver(data_dir: Path) -> None:
     is not a node's data directory, and StateMismatch if its node is not running.
     """
     if not _is_node_running(data_dir):
-        remedy = "start the node, and repeat this command if its status says that it waits for other members"
+        remedy = "start the node, and repeat this command if its status shows that it is waiting for other members"
         raise StateMismatch("no node is running in this directory", field="--node-data", value=data_dir, remedy=remedy)
-    with typed_errors("writing into the data folder", data_dir):
+    with typed_errors("writing to the data directory", data_dir):
         (data_dir / WAIVER).touch()
 
 
@@ -41,7 +41,7 @@ def has_waiver(data_dir: Path) -> bool:
 
 def remove_waiver(data_dir: Path) -> None:
     """Delete the file that lets a validator resume voting before it has recovered its lost votes, if it exists."""
-    with typed_errors("writing into the data folder", data_dir):
+    with typed_errors("writing to the data directory", data_dir):
         (data_dir / WAIVER).unlink(missing_ok=True)
 
 

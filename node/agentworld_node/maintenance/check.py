@@ -96,8 +96,8 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
             # A validator signs for a height only after committing the previous one, so the ledger must reach that far.
             if (signed_height := votes.highest) > report.height + 1:
                 problem = (
-                    f"the blocks after {report.height} are gone, up to {signed_height - 1}:"
-                    f" this node has signed for {signed_height}"
+                    f"blocks {report.height + 1} to {signed_height - 1} are missing: this node has signed a vote at "
+                    f"height {signed_height}"
                 )
                 report = dataclasses.replace(report, log_problem=problem)
     except StorageFailed as error:

@@ -24,9 +24,9 @@ def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) 
     """
     check_data_dir(path)
     if target.exists() and any(target.iterdir()):
-        raise InvalidField("is not empty", field="TARGET", value=target, remedy="name a new folder")
+        raise InvalidField("is not empty", field="TARGET", value=target, remedy="specify a new directory")
     unfinished = target / f"{WORLD_DB}.new"
-    with typed_errors("copying the data folder", target):
+    with typed_errors("copying the data directory", target):
         create_dirs(files, target)
         with read_world(path) as world, read_votes(path) as votes:
             # Start reading the votes after the blocks. If the copy's votes were older than its blocks, a node that ran

@@ -66,10 +66,11 @@ def collect(
         if inventory.unreadable_snapshots:
             height = inventory.unreadable_snapshots[0]
             raise StateMismatch(
-                f"what may go cannot be found out: the snapshot of height {height} cannot be read",
+                f"cannot determine which blobs are unreferenced, because the snapshot at height {height} cannot be "
+                "read",
                 field="--node-data",
                 value=path,
-                remedy=f"mend it first: agentworld store repair --node-data {shlex.quote(str(path))}",
+                remedy=f"repair it first: agentworld store repair --node-data {shlex.quote(str(path))}",
             )
         before = inventory.amount()
         removed = inventory.select_garbage(None if max_bytes is None else before.bytes - max_bytes)

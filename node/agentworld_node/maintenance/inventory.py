@@ -112,7 +112,7 @@ class Inventory:
         parent_hash = ""
         for row in self.world.blocks(self.first):
             if row.height != self.height + 1:
-                self.problems.append(f"the blocks {self.height + 1} to {row.height - 1} are not there")
+                self.problems.append(f"blocks {self.height + 1} to {row.height - 1} are missing")
                 parent_hash = ""
             self.height = row.height
             try:
@@ -123,13 +123,13 @@ class Inventory:
                 yield from (BlobRef(blob_hash, kind, row.height) for blob_hash, kind in parts)
             else:
                 if parent_hash not in ("", block.prev_block_hash):
-                    self.problems.append(f"block {row.height} does not follow the one before it")
+                    self.problems.append(f"block {row.height} does not link to the previous block")
                 yield from block_refs(self._check_row(row, block), block)
                 yield from self._snapshot_refs(block)
             parent_hash = row.block_hash
         for height in self.snapshots:
             if not self.first <= height <= self.height:
-                self.problems.append(f"there is a snapshot of height {height}, and no such block")
+                self.problems.append(f"there is a snapshot at height {height}, but no block at that height")
         # This includes the membership directories that blocks below the first height have carried.
         yield from (BlobRef(row.hash, "directory", row.effective_height) for row in self.world.directories())
 
@@ -156,7 +156,7 @@ class Inventory:
             directories = {(item.epoch, item.effective_height) for item in self.world.directories()}
             is_indexed = is_indexed and (change.epoch, change.effective_height) in directories
         if not is_indexed or expected != row:
-            self.problems.append(f"the rows of block {row.height} are not what it says")
+            self.problems.append(f"the index rows of block {row.height} do not match the block")
             self.corrected_rows.append(expected)
         return expected
 

@@ -50,7 +50,7 @@ def add_pin(path: Path, target: str, *, note: str = "") -> PinInfo:
     not stored, BlobCorrupt if a part of it is damaged, TooManyPins at the limit, and Busy if the database stays locked.
     """
     if len(note) > MAX_NOTE_LENGTH:
-        raise InvalidField(f"may have {MAX_NOTE_LENGTH} characters", field="--note", value=len(note))
+        raise InvalidField(f"must be at most {MAX_NOTE_LENGTH} characters", field="--note", value=len(note))
     with _open_for_writing(path) as world:
         refs, without_snapshot = _blobs_to_pin(world, target)
         blob_hashes = [ref.blob_hash for ref in refs]
@@ -76,7 +76,7 @@ def remove_pin(path: Path, target: str) -> Pin:
             if pin.hash == target or (pin.kind == "block" and target == str(pin.height)):
                 world.unpin(pin.hash)
                 return pin
-    remedy = f"see what is: agentworld store pins list --node-data {shlex.quote(str(path))}"
+    remedy = f"to list the pins, run: agentworld store pins list --node-data {shlex.quote(str(path))}"
     raise NotFound("is not pinned", field="pin", value=target, remedy=remedy)
 
 
@@ -110,9 +110,9 @@ def _blobs_to_pin(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
     elif target.isdecimal() and len(target) < 19:  # a longer number may overflow SQLite's integers
         row = world.block_at(int(target)) if int(target) >= (world.fact(FIRST) or 1) else None
         if row is None:
-            raise NotFound("this node has no such block", field="height", value=target)
+            raise NotFound("block not found on this node", field="height", value=target)
     else:
-        raise InvalidField("is neither a height nor a content id", field="pin", value=target)
+        raise InvalidField("must be a block height or a content ID", field="pin", value=target)
     if row is None:
         return _blob_with_chunks(world, target), False
     block = read_block(world, row)

@@ -41,12 +41,13 @@ log = logging.getLogger(__name__)
 BLOCKS, ROWS = NON_BLOB_COUNTERS = ("blocks", "rows")
 MAX_ROUNDS = 5  # each round can reveal more: a restored manifest its missing chunks, and a restored block its rows
 LOST_VOTES_ADVICE = (
-    "the vote record cannot be repaired. Put votes.sqlite back if you have it; otherwise repeat this "
-    "with --votes-lost, and the validator recovers its votes from the other members before it signs again"
+    "the vote record cannot be repaired. Restore votes.sqlite if you still have it. Otherwise, repeat this command "
+    "with --votes-lost, and the validator will recover its votes from the other members before it signs again"
 )
 LOST_BLOCKS_ADVICE = (
-    "When the node starts, it takes them from its peers or the bucket. If it then waits, as nobody has them any more, "
-    "repeat this with --votes-lost: the validator then continues without them, and they are permanently lost"
+    "When the node starts, it fetches them from its peers or the bucket. If it keeps waiting because no peer or "
+    "bucket has them, repeat this command with --votes-lost. The validator then continues without them, and they are "
+    "permanently lost"
 )
 
 
@@ -113,11 +114,11 @@ async def repair(
         await repairer.refetch_blocks(path, genesis, committed_height, files=files)
     after = check(path, files=files)
     if after.height < (newest := max(committed_height, before.height)):
-        note = f"the blocks after {after.height} are gone, up to {newest}"
+        note = f"blocks {after.height + 1} to {newest} are missing"
         if votes_lost and after.height < committed_height:
             repairer.reset_votes(path, files=files)
             after = dataclasses.replace(after, log_problem="")
-            note += ", and this node goes on without them"
+            note += ", and this node will continue without them"
         repairer.notes.append(note if votes_lost else f"{note}. {LOST_BLOCKS_ADVICE}")
     notes = tuple(dict.fromkeys(repairer.notes))
     return RepairReport(before=before, after=after, mended=dict(repairer.mended), notes=notes)
@@ -146,7 +147,7 @@ class _Repairer:
             await self._fetch_blobs(name, inventory)
         self._recompute_blobs(inventory)
         for row in inventory.corrected_rows:
-            with self._note_errors(f"the rows of block {row.height} cannot be written"):
+            with self._note_errors(f"failed to write the index rows of block {row.height}"):
                 put_bundle(world, read_bundle(world, row))
                 self.mended[ROWS] += 1
         for height in set(inventory.snapshots) - set(world.snapshots()):
@@ -173,13 +174,13 @@ class _Repairer:
             except AgentWorldError as error:
                 if error.code.endswith("not_found"):
                     continue
-                self.notes.append(f"{name} cannot be asked: {error}")
+                self.notes.append(f"failed to fetch blobs from {name}: {error}")
                 del self._sources[name]
                 return
             if content_id(data) == finding.hash:
                 self.mended[name] += inventory.restore_blobs({finding.hash: data})
             else:
-                self.notes.append(f"{name} has other bytes for {finding.hash}")
+                self.notes.append(f"{name} returned data that does not match the hash {finding.hash}")
 
     def _recompute_blobs(self, inventory: Inventory) -> None:
         """Recompute lost results and snapshots by replaying their blocks from the preceding snapshot."""
@@ -196,14 +197,14 @@ class _Repairer:
         if not replay_heights:
             return
         if (genesis := self.known_genesis(inventory.world)) is None:
-            self.notes.append("the genesis document is not in the folder: name it with --genesis-file")
+            self.notes.append("the genesis is not in the data directory; specify it with --genesis-file")
             return
         recovery = Recovery(genesis, inventory.world, sandbox=self._sandbox)
         starts = [0, *inventory.snapshots]
         for start, end in pairwise([*starts, inventory.height]):
             if not (heights := [height for height in replay_heights if start < height <= end]):
                 continue
-            with self._note_errors(f"the blocks up to {max(heights)} cannot be executed again"):
+            with self._note_errors(f"failed to replay the blocks up to height {max(heights)}"):
                 chain = recovery.start_chain(heights=starts[: starts.index(start) + 1])
                 # Stop before the first block that is itself damaged or missing.
                 last = min([max(heights), *(height - 1 for height in lost_blocks if height > chain.height)])
@@ -236,7 +237,7 @@ class _Repairer:
             with contextlib.closing(ledger):
                 ledger.persistence.retries_writes = False
                 for name, source in self._sources.items():
-                    with self._note_errors(f"{name} does not give the newest blocks"):
+                    with self._note_errors(f"failed to fetch the latest blocks from {name}"):
                         while ledger.height < last_height and (bundles := await source.blocks(ledger.height + 1)):
                             for bundle in bundles:
                                 is_new = await ledger.apply(bundle)
@@ -251,7 +252,7 @@ class _Repairer:
         """
         members = 0
         with (
-            self._note_errors("who votes in this world cannot be found out"),
+            self._note_errors("failed to determine the validators of this world"),
             read_stopped_world(path, files=files) as world,
         ):
             if carried := world.directories():
@@ -263,4 +264,4 @@ class _Repairer:
     def reset_votes(self, path: Path, *, files: FileSystem) -> None:
         """Set the vote database aside, and create an empty one."""
         DataDir.open(path, reset_votes=True, files=files).close()
-        self.notes.append("a new file of votes was begun; what is left of the old one stays beside it")
+        self.notes.append("created a new vote database; any remains of the old one are kept next to it")

@@ -141,8 +141,8 @@ class DraftExchange:
             signatures |= {signature.key_id: signature for signature in verified.document.signatures}
         signers = tuple(key.key_id for key in usable_governance(latest, revoked) if key.key_id in signatures)
         if not any(signatures[key_id] in copy.signatures for key_id in signers):
-            message = f"has no valid one of a governance key of epoch {latest.epoch}"
-            raise Unauthorized(message, field="signatures", remedy="sign it before you offer it")
+            message = f"do not include a valid signature by a governance key of epoch {latest.epoch}"
+            raise Unauthorized(message, field="signatures", remedy="sign the draft before you submit it")
         if existing is not None and len(signatures) == len(existing.document.signatures):
             return existing
         document = dataclasses.replace(copy, signatures=tuple(signatures[key_id] for key_id in sorted(signatures)))
@@ -152,7 +152,7 @@ class DraftExchange:
     def _check_time(self, document: Directory | Revocation) -> None:
         """Raise an AgentWorldError if a draft has expired, or is a revocation that is dated too far in the future."""
         now_ms = world_ms(self.ledger.chain)
-        remedy = f"prepare it again; it is {now_ms} in this world"
+        remedy = f"prepare the draft again (the world's current time is {now_ms} ms)"
         if isinstance(document, Directory):
             if is_expired(document, now_ms):
                 expires_at_ms = document.expires_at_ms
@@ -161,9 +161,9 @@ class DraftExchange:
                 )
         elif not -MAX_FUTURE_MS <= now_ms - document.revoked_at_ms < DRAFT_LIFETIME_MS:
             if document.revoked_at_ms < now_ms:
-                message, reason = "is 14 days ago", EXPIRED
+                message, reason = "is at least 14 days in the past", EXPIRED
             else:
-                message, reason = "is yet to come", EARLY
+                message, reason = "is in the future", EARLY
             raise StateMismatch(
                 message, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason
             )
@@ -231,8 +231,8 @@ def _check_applicable(document: Directory | Revocation, latest: Directory) -> No
         if document.activation_delay == 0:
             raise InvalidField("must be at least 1 block", field="activation_delay", value=0)
     elif document.world_id != latest.world_id:
-        raise WrongWorld("is another world", field="world_id", value=document.world_id)
+        raise WrongWorld("refers to a different world", field="world_id", value=document.world_id)
     elif any(item.key_id == document.key_id for item in latest.revoked):
         # Refuse the draft only once a directory lists the revocation, not as soon as this node knows it. If one of its
         # signing keys is replaced before that, the revocation has to be signed again.
-        raise StateMismatch("is revoked already", field="key_id", value=document.key_id, reason=OUTDATED)
+        raise StateMismatch("is already revoked", field="key_id", value=document.key_id, reason=OUTDATED)

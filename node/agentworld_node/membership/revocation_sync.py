@@ -252,7 +252,10 @@ class RevocationComparer:
             self.revocations_synced.set()
         elif self.revocations_synced.is_set():
             if self.keyring.signer_at(self.ledger.chain.next_height) is not None:
-                log.warning("revocations may have been missed: no votes until a quorum of the members has been asked")
+                log.warning(
+                    "this node may have missed revocations; not voting until it has synchronized them with a quorum "
+                    "of the members"
+                )
             self.revocations_synced.clear()
 
     def _start_sync(self, peer_id: str) -> None:
@@ -338,12 +341,15 @@ class RevocationComparer:
             member_report = previous_reports.get(member_id)
             if member_report is not None or state != "silent":  # in the first report, a member may still be starting
                 self.audit.add(
-                    COMPARISON, {"member": member_id}, state, reason=f"{len(self.keyring.revocations)} known here"
+                    COMPARISON,
+                    {"member": member_id},
+                    state,
+                    reason=f"this node has {len(self.keyring.revocations)} revocations",
                 )
             if member_report is None or member_report.state != state:
                 if member_report is not None or state != "in_sync":
                     level = logging.INFO if state == "in_sync" else logging.WARNING
-                    log.log(level, "revocations of %s: %s", member_id, state)
+                    log.log(level, "compared revocations with %s: %s", member_id, state)
                 member_report = MemberRevocations(node_id=member_id, state=state, since_ms=now)
             members.append(member_report)
         self._checkpoints.newest.retain({member.member_id for member in self._latest_directory().members})

@@ -221,31 +221,29 @@ class MembershipRole:
                 f"epoch {latest.epoch} is already in the ledger",
                 field="epoch",
                 value=proposed.epoch,
-                remedy="build the next epoch on the latest directory",
+                remedy="base the next epoch on the latest membership directory",
                 reason=OUTDATED if is_same else FORKED,
             )
         if proposed.activation_delay == 0:
-            message = (
-                "must be at least 1 block: only a world that is restored gets validators that nobody has voted for"
-            )
+            message = "must be at least 1 block, because only a restore may activate validators without a vote"
             raise InvalidField(message, field="activation_delay", value=0)
         # 2. The directory must follow the latest one, and be signed by enough governance keys that are not revoked.
         check_next_directory(latest, proposed)
         now_ms = world_ms(self.ledger.chain)
         if is_expired(proposed, now_ms):
-            remedy = f"sign it for longer; it is {now_ms} in this world"
+            remedy = f"sign it again with a later expiry (the world's current time is {now_ms} ms)"
             expires_at_ms = proposed.expires_at_ms
             raise InvalidField("has expired", field="expires_at_ms", value=expires_at_ms, remedy=remedy, reason=EXPIRED)
         if not self.waiting.has_enough_signers(proposed):
-            raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
+            raise KeyRevoked("were made with revoked governance keys", field="signatures")
         # 3. The first directory of an epoch wins. A second one is refused, so that governance learns of the conflict.
         waiting = self.waiting.get()
         if waiting is not None and directory_hash(waiting) != directory_hash(proposed):
             raise StateMismatch(
-                "another directory of this epoch waits for a block",
+                "another membership directory for this epoch is waiting to be committed",
                 field="epoch",
                 value=proposed.epoch,
-                remedy="wait until it is in the ledger and build on it",
+                remedy="wait until it is committed, then base the next epoch on it",
                 reason=FORKED,
             )
         if waiting is None:

@@ -146,7 +146,7 @@ class Dialer:
                     async with asyncio.timeout(_DIAL_TIMEOUT_SECONDS):
                         target.peer_id = await self._dial(ip, port, target.peer.peer_id, host_name)
                 except (AgentWorldError, OSError) as error:
-                    logger.debug("dialling %s at %s: %r", target.peer_id, address, error)
+                    logger.debug("failed to dial %s at %s: %r", target.peer_id, address, error)
                 if target.peer_id in self._connected:
                     return True
         return False
@@ -162,8 +162,10 @@ class Dialer:
         except (OSError, UnicodeError) as error:
             if isinstance(error, TimeoutError) or getattr(error, "errno", None) == socket.EAI_AGAIN:
                 if not self.unresolved():
-                    reason = getattr(error, "strerror", None) or f"no answer in {_RESOLVE_TIMEOUT_SECONDS:g} s"
-                    logger.warning("the name %s of a peer cannot be resolved: %s; see that DNS works", host, reason)
+                    reason = getattr(error, "strerror", None) or f"no response within {_RESOLVE_TIMEOUT_SECONDS:g} s"
+                    logger.warning(
+                        "failed to resolve the peer host name %s: %s; check that DNS is working", host, reason
+                    )
                 target.unresolved = host
                 return []
             ips = []  # DNS works but does not know the name, which means that the peer is not running
@@ -176,7 +178,7 @@ def start_background_task(coroutine: Coroutine[Any, Any, None], *, name: str) ->
 
     def log_failure(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
-            logger.error("the network's task %s has failed", name, exc_info=task.exception())
+            logger.error("network task %s failed", name, exc_info=task.exception())
 
     task = asyncio.create_task(coroutine, name=name)
     task.add_done_callback(log_failure)

@@ -90,7 +90,7 @@ class EnvelopeCodec:
         """
         # If we relayed an oversized envelope, every peer that received it would disconnect us.
         if len(data) > self._payload_bytes + ENVELOPE_OVERHEAD_BYTES:
-            raise FrameError(f"a message of {len(data)} bytes")
+            raise FrameError(f"the message is too large ({len(data)} bytes)")
         fields = _decode(data)
         author, number = fields.get(_AUTHOR, b""), fields.get(_NUMBER, b"")
         # The signature covers neither itself nor the optional key field, so remove both from the fields.
@@ -99,16 +99,16 @@ class EnvelopeCodec:
         key = author[len(PEER_PREFIX) :]
         has_valid_author = author.startswith(PEER_PREFIX) and len(key) == 32 and key_field == author[2:]
         if not has_valid_author or _TOPIC not in fields or len(number) > 16:
-            raise FrameError("a message without author, number or topic")
+            raise FrameError("the message has no valid author, sequence number or topic")
         # Drop our own messages too. One that was published before a restart can still come back to us.
         if self.seen.has(author + number) or author == self._own_author:
             return None
         if _peer_id_of(key) != sender and not verify_bytes(key, signature, _SIGNATURE_PREFIX + _encode(fields)):
-            raise FrameError("a message that its author has not signed")
+            raise FrameError("the message is not signed by its author")
         try:
             topic = fields[_TOPIC].decode()
         except UnicodeDecodeError:
-            raise FrameError("a topic that is not text") from None
+            raise FrameError("the topic is not valid UTF-8") from None
         self.seen.add(author + number)
         return Envelope(_peer_id_of(key), topic, fields.get(_PAYLOAD, b""))
 
@@ -129,7 +129,7 @@ def _decode(data: bytes) -> dict[int, bytes]:
         number, wire_type = divmod(data[end], 8)
         span = find_prefixed_span(data, end + 1, max_length=len(data))
         if span is None or wire_type != 2 or number not in _FIELDS or number in fields:
-            raise FrameError("a message that does not parse")
+            raise FrameError("the message is malformed")
         start, end = span
         fields[number] = data[start:end]
     return fields
@@ -154,7 +154,7 @@ def find_prefixed_span(data: bytes | bytearray, position: int, *, max_length: in
     for index, byte in enumerate(data[position : position + 4]):
         length |= (byte & 0x7F) << 7 * index
         if length > max_length or (index == 3 and byte >= 0x80):
-            raise FrameError(f"a length of more than {max_length} bytes")
+            raise FrameError(f"the length prefix exceeds {max_length} bytes")
         if byte < 0x80:
             start = position + index + 1
             return (start, start + length) if start + length <= len(data) else None

@@ -84,7 +84,7 @@ class FrameReader:
             while len(data) - position >= _HEADER.size:
                 length, kind, number = _HEADER.unpack_from(data, position)
                 if length > MAX_FRAGMENT_BYTES:
-                    raise FrameError(f"a frame of {length} bytes")
+                    raise FrameError(f"the frame is too large ({length} bytes)")
                 end = position + _HEADER.size + length
                 if len(data) < end:
                     break
@@ -101,26 +101,26 @@ class FrameReader:
         try:
             kind = Kind(kind_byte & ~_MORE)
         except ValueError:
-            raise FrameError(f"a frame of kind {kind_byte}") from None
+            raise FrameError(f"unknown frame kind {kind_byte}") from None
         more = bool(kind_byte & _MORE)
         key = (kind, number)
         if kind not in _KINDS_WITH_BODY:
             if more or body:
-                raise FrameError(f"a {kind.name} with a body")
+                raise FrameError(f"a {kind.name} frame must not have a body")
             return Message(kind, number)
         if more and not body:
-            raise FrameError("an empty piece")
+            raise FrameError("the fragment is empty")
         if not more and key not in self._fragments:
             self._check_size(len(body))
             return Message(kind, number, body)
         if key not in self._fragments and len(self._fragments) >= self._open_messages:
-            raise FrameError(f"more than {self._open_messages} messages in pieces")
+            raise FrameError(f"more than {self._open_messages} fragmented messages are incomplete")
         buffer = self._fragments.setdefault(key, bytearray())
         buffer += body
         self._buffered_bytes += len(body)
         self._check_size(len(buffer))
         if self._buffered_bytes > 4 * self._message_bytes:
-            raise FrameError(f"{self._buffered_bytes} bytes in pieces")
+            raise FrameError(f"too much data is buffered in fragments ({self._buffered_bytes} bytes)")
         if more:
             return None
         del self._fragments[key]
@@ -129,7 +129,7 @@ class FrameReader:
 
     def _check_size(self, size: int) -> None:
         if size > self._message_bytes:
-            raise FrameError(f"a message of more than {self._message_bytes} bytes")
+            raise FrameError(f"the message exceeds {self._message_bytes} bytes")
 
 
 class FrameWriter:
@@ -224,8 +224,8 @@ def parse_request(body: bytes) -> tuple[str, bytes]:
     """Split a request body into protocol id and payload. Raise FrameError if it is malformed."""
     length = int.from_bytes(body[:2], "big")
     if len(body) < 2 + length:
-        raise FrameError("a request without a protocol id")
+        raise FrameError("the request has no protocol ID")
     try:
         return body[2 : 2 + length].decode(), body[2 + length :]
     except UnicodeDecodeError:
-        raise FrameError("a protocol id that is not text") from None
+        raise FrameError("the protocol ID is not valid UTF-8") from None

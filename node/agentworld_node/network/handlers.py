@@ -36,7 +36,7 @@ class Reply:
         texts = _decode_error(self.body)
         if texts is None or texts[0] not in WIRE_CODES:
             raise RequestFailed(
-                "the peer's error does not parse", remote_code="malformed", remote_wire="ERR_BAD_REQUEST"
+                "the peer's error response is malformed", remote_code="malformed", remote_wire="ERR_BAD_REQUEST"
             )
         wire, code, message = texts
         error_class = ProtocolUnavailable if code == ProtocolUnavailable.code else RequestFailed
@@ -122,7 +122,7 @@ class Server:
             self._tasks.discard(done)
             self._running_per_peer -= Counter((peer_id,))
             if done.cancelled():
-                reply(error_reply(NotAvailable("the request was given up")))
+                reply(error_reply(NotAvailable("the request was canceled")))
             else:
                 self._counters.add("requests_served")
                 reply(done.result())
@@ -149,7 +149,7 @@ class Server:
             or self._running_per_peer[peer_id] >= self._limits.serve_per_peer
         ):
             self._counters.add("requests_refused")
-            return Busy("as many requests as allowed are being served")
+            return Busy("too many concurrent requests")
         return None
 
     async def _run_handler(self, peer_id: str, protocol: str, payload: bytes) -> Reply:
@@ -162,7 +162,9 @@ class Server:
             return error_reply(error)
         except Exception as error:
             if isinstance(error, TimeoutError) and deadline.expired():
-                return error_reply(TimedOut(f"{protocol} did not answer within {self._limits.serve_seconds:g} s"))
+                return error_reply(
+                    TimedOut(f"the handler of {protocol} timed out after {self._limits.serve_seconds:g} s")
+                )
             self._counters.add("handler_errors")
             logger.exception("the handler of %s failed", protocol)
             return error_reply(
@@ -171,7 +173,9 @@ class Server:
                 )
             )
         if len(value) > self._limits.request_bytes:
-            return error_reply(TooLarge(f"the answer has {len(value)} bytes, more than {self._limits.request_bytes}"))
+            return error_reply(
+                TooLarge(f"the response is {len(value)} bytes, which exceeds the limit of {self._limits.request_bytes}")
+            )
         return Reply(ok=True, body=value)
 
 
@@ -304,7 +308,7 @@ class Inbox:
             rejected = subscription.handler(author, payload) is False
         except Exception:
             self._counters.add("handler_errors")
-            logger.exception("a subscriber failed on a message of %s", author)
+            logger.exception("a subscriber failed to handle a message from %s", author)
             return False
         self._counters.add("delivered")
         return not rejected

@@ -110,11 +110,11 @@ class Handshake:
         key, signature = proof[:_KEY_BYTES], proof[_KEY_BYTES:]
         self._transcript += key
         if not verify_bytes(key, signature, domain + self._transcript):
-            raise HandshakeError("its signature is not of this connection")
+            raise HandshakeError("the peer's signature is not valid for this connection")
         if key == self._identity.public_key:
-            raise HandshakeError("it is this node itself")
+            raise HandshakeError("the peer is this node itself")
         if self._expected_peer_id and peer_id_of(key) != self._expected_peer_id:
-            raise HandshakeError(f"it is {peer_id_of(key)}, not {self._expected_peer_id}")
+            raise HandshakeError(f"the peer is {peer_id_of(key)}, but {self._expected_peer_id} was expected")
         self.peer_id = peer_id_of(key)
 
 

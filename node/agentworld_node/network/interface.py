@@ -246,5 +246,7 @@ def split_address(address: str) -> tuple[str, int]:
     elif ":" in host:
         host = ""
     if not host or not port.isdecimal() or not 0 < int(port) < 65536 or any(c in host for c in "/ \t\n[]"):
-        raise InvalidField("is not an address", field="address", value=address, remedy="use host:port or [ipv6]:port")
+        raise InvalidField(
+            "is not a valid address", field="address", value=address, remedy="use host:port or [ipv6]:port"
+        )
     return host, int(port)

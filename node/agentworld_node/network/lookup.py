@@ -135,7 +135,7 @@ class Lookup:
         Raise an AgentWorldError if the key is not registered or the value is invalid.
         """
         if key not in self.validators:
-            raise InvalidField("is not kept here", field="key", value=key)
+            raise InvalidField("is not a key that this node stores", field="key", value=key)
         version = self.validators[key](value)
         if key not in self._values or version >= self._values[key][0]:
             self._values[key] = version, value
@@ -197,7 +197,7 @@ class Lookup:
             try:
                 return (await self._network.request(peer_id, protocol_id, payload, timeout=timeout))[:max_bytes]
             except AgentWorldError as error:
-                logger.debug("asking %s for %s: %s", peer_id, protocol_id, error)
+                logger.debug("the request to %s for %s failed: %s", peer_id, protocol_id, error)
                 return None
 
         peers = [peer_id for peer_id in self._network.streams if peer_id != requester]
@@ -222,7 +222,7 @@ def _parse_query(payload: bytes) -> tuple[str, bytes]:
     try:
         return parse_request(payload)
     except FrameError:
-        raise InvalidField("is missing, or not text", field="key") from None
+        raise InvalidField("is missing or is not valid UTF-8", field="key") from None
 
 
 def parse_items(response: bytes) -> list[bytes]:
@@ -248,5 +248,5 @@ def parse_provider(item: bytes) -> Peer | None:
     try:
         return Peer(check_peer_id(peer_id), tuple(addresses[:MAX_PROVIDER_ADDRESSES])) if addresses else None
     except InvalidField as error:
-        logger.debug("a provider: %s", error)
+        logger.debug("ignoring an invalid provider record: %s", error)
         return None

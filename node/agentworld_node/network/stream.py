@@ -85,12 +85,14 @@ class Stream(asyncio.Protocol):
         Raise Busy if too many requests are pending or queued, and PeerUnavailable if the stream closes.
         """
         if self.is_closed:
-            raise PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
+            raise PeerUnavailable(f"the connection to {self.peer_id} was lost, or the peer does not serve requests")
         if len(self.pending_requests) >= self._limits.requests_per_peer:
-            raise Busy(f"{self._limits.requests_per_peer} requests to {self.peer_id} are under way")
+            raise Busy(
+                f"too many concurrent requests to {self.peer_id} (the limit is {self._limits.requests_per_peer})"
+            )
         number = next(self._numbers)
         if not self._send(Message(Kind.REQUEST, number, encode_request(protocol, payload))):
-            raise Busy(f"{self.peer_id} takes requests too slowly")
+            raise Busy(f"{self.peer_id} is reading requests too slowly")
         self.pending_requests[number] = asyncio.get_running_loop().create_future()
         try:
             return await self.pending_requests[number]
@@ -113,7 +115,7 @@ class Stream(asyncio.Protocol):
         clock. If this node stalls, it has not read its peers' messages either, and must not consider them unresponsive.
         """
         if self._pinged_at is not None and self._idle_seconds >= self._pinged_at + PING_TIMEOUT_SECONDS:
-            self.abort(f"it was silent for {self._idle_seconds:.0f} s")
+            self.abort(f"the peer has been unresponsive for {self._idle_seconds:.0f} s")
         elif self._pinged_at is None and self._idle_seconds >= ping_after_seconds:
             self._pinged_at = self._idle_seconds
             self._send(Message(Kind.PING, next(self._numbers)))
@@ -122,7 +124,7 @@ class Stream(asyncio.Protocol):
     def abort(self, reason: str) -> None:
         """Close the stream because of the peer's behavior, log the reason and count the abort."""
         if not self.is_closed:
-            logger.debug("the stream with %s ends: %s", self.peer_id, reason)
+            logger.debug("closing the stream with %s: %s", self.peer_id, reason)
             self._counters.add("connections_aborted")
             self.close()
 
@@ -140,7 +142,7 @@ class Stream(asyncio.Protocol):
         for future in pending.values():
             if not future.done():
                 future.set_exception(
-                    PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
+                    PeerUnavailable(f"the connection to {self.peer_id} was lost, or the peer does not serve requests")
                 )
         for _, cancel in serving.values():
             cancel()
@@ -171,7 +173,7 @@ class Stream(asyncio.Protocol):
                 if self.is_closed:
                     return
                 if message.kind not in self.accepted_kinds:
-                    raise FrameError(f"an unexpected {message.kind.name}")
+                    raise FrameError(f"unexpected {message.kind.name} message")
                 self.handle_message(message)
         except FrameError as error:
             self._counters.add("malformed")
@@ -187,7 +189,7 @@ class Stream(asyncio.Protocol):
             cancel()
         elif kind is Kind.PING:
             if not self._send(Message(Kind.PONG, number)):
-                raise FrameError("pings and does not read")
+                raise FrameError("the peer sends pings but does not read the replies")
         elif kind in (Kind.VALUE, Kind.ERROR):
             future = self.pending_requests.pop(number, None)
             if future is not None and not future.done():
@@ -196,20 +198,20 @@ class Stream(asyncio.Protocol):
     def _serve(self, number: int, protocol: str, payload: bytes) -> None:
         """Dispatch an incoming request to the server, and send the reply when it is ready."""
         if number in self._serving or len(payload) > self._limits.request_bytes + _MAX_PROTOCOL_ID_BYTES:
-            raise FrameError(f"a request of {len(payload)} bytes, or with the number of another")
+            raise FrameError(f"the request is too large ({len(payload)} bytes) or reuses the number of another request")
 
         def respond(reply: Reply) -> None:
             if self._serving.pop(number, None) is None:
                 return
             if not self._send(Message(Kind.VALUE if reply.ok else Kind.ERROR, number, reply.body)):
-                busy_reply = error_reply(Busy("answers are taken too slowly"))
+                busy_reply = error_reply(Busy("the requester is reading responses too slowly"))
                 if not self._send(Message(Kind.ERROR, number, busy_reply.body)):
-                    self.abort("it asks and does not read")
+                    self.abort("the peer sends requests but does not read the responses")
 
         self._serving[number] = len(payload), lambda: None
         if sum(size for size, _ in self._serving.values()) > 4 * self._limits.request_bytes:
             self._counters.add("requests_refused")
-            respond(error_reply(Busy("as many requests as allowed are being served")))
+            respond(error_reply(Busy("too many concurrent requests")))
             return
         cancel = self._server.dispatch(self.peer_id, protocol, payload, reply=respond)
         if number in self._serving:  # otherwise it was rejected synchronously

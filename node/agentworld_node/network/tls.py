@@ -137,7 +137,7 @@ class TlsStream(Stream):
             try:
                 self._transport.write(self._handshake.feed(data))
             except HandshakeError as error:
-                logger.debug("no stream with %s: %s", self.host, error)
+                logger.debug("the handshake with %s failed: %s", self.host, error)
                 self.close()
             if not self._handshake.peer_id:
                 return
@@ -152,7 +152,7 @@ class TlsStream(Stream):
         if not self.setup_done.is_set():
             self._setup_bytes += len(data)
             if self._setup_bytes > 2 * _MAX_NAME_LIST_BYTES:
-                self.abort("it sends more than its topics")
+                self.abort("the peer sent too much data during setup")
 
     def handle_message(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
@@ -168,7 +168,7 @@ class TlsStream(Stream):
         elif message.kind is Kind.GOSSIP:
             topic, payload = parse_request(message.body)
             if len(payload) > self._limits.publish_bytes:
-                raise FrameError(f"a message of {len(payload)} bytes")
+                raise FrameError(f"the message is too large ({len(payload)} bytes)")
             self._network.inbox.deliver(topic, self.peer_id, payload)
         else:
             super().handle_message(message)
@@ -178,7 +178,7 @@ class TlsStream(Stream):
         # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
         # the stream, because the peer would otherwise keep a stale list.
         if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
-            self.abort("it does not read")
+            self.abort("the peer is not reading from the stream")
 
     def close(self) -> None:
         super().close()
@@ -189,7 +189,7 @@ class TlsStream(Stream):
 def parse_name_list(body: bytes) -> frozenset[str]:
     """Parse a newline-separated list of topics or peer ids. Raise FrameError if it is too long."""
     if len(body) > _MAX_NAME_LIST_BYTES:
-        raise FrameError(f"{len(body)} bytes of names")
+        raise FrameError(f"the name list is too large ({len(body)} bytes)")
     return frozenset(body.decode("utf-8", "replace").split("\n")) - {""}
 
 
@@ -201,7 +201,7 @@ class TlsNetwork:
 
     def __init__(self, config: NetworkConfig, *, limits: Limits | None = None, libp2p: Callable[[], bool] = bool):
         if len(config.seed) != 32:
-            raise InvalidField("a network identity is a seed of 32 bytes", field="seed")
+            raise InvalidField("the seed of a network identity must be 32 bytes", field="seed")
         self.config = config
         self.identity = Ed25519Signer(config.seed)
         self.peer_id = peer_id_of(self.identity.public_key)
@@ -266,7 +266,9 @@ class TlsNetwork:
 
     async def publish(self, topic: str, payload: bytes) -> None:
         if len(payload) > self.limits.publish_bytes:
-            raise TooLarge(f"a message has {len(payload)} bytes, more than {self.limits.publish_bytes}")
+            raise TooLarge(
+                f"the message is {len(payload)} bytes, which exceeds the limit of {self.limits.publish_bytes}"
+            )
         if not self._listeners:
             self.counts.add("dropped_outbound")
             return
@@ -296,7 +298,9 @@ class TlsNetwork:
 
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
         if len(payload) > self.limits.request_bytes:
-            raise TooLarge(f"a request has {len(payload)} bytes, more than {self.limits.request_bytes}")
+            raise TooLarge(
+                f"the request is {len(payload)} bytes, which exceeds the limit of {self.limits.request_bytes}"
+            )
         stream: Stream | None = self.streams.get(peer_id)
         if stream is None and self.libp2p is not None:
             stream = self.libp2p.streams.get(peer_id)
@@ -308,7 +312,7 @@ class TlsNetwork:
                 return (await stream.request(protocol, payload)).value()
         except TimeoutError:
             self.counts.add("requests_timed_out")
-            raise TimedOut(f"{peer_id} gave no answer in {timeout:g} s") from None
+            raise TimedOut(f"{peer_id} did not respond within {timeout:g} s") from None
         except AgentWorldError:
             self.counts.add("requests_failed")
             raise
@@ -445,7 +449,7 @@ class TlsNetwork:
             try:
                 await self._sync_libp2p()
             except AgentWorldError as error:
-                logger.warning("%s; it is tried again", error)
+                logger.warning("%s; retrying", error)
 
     async def _sync_libp2p(self) -> None:
         """Start or stop the libp2p adapter to match the current setting.
@@ -460,7 +464,7 @@ class TlsNetwork:
             except ImportError as error:
                 self._libp2p_missing = True
                 reason = libp2p_notice() or f"libp2p cannot be imported: {error}"
-                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", reason)
+                logger.warning("older nodes and other libp2p clients cannot reach this node: %s", reason)
                 return
             self.libp2p = Libp2pAdapter(self, self.discovery.validators)
             try:
@@ -501,7 +505,7 @@ class TlsNetwork:
         stream.send_names(Kind.NEIGHBORS, self._neighbors)
         if existing is not None:
             self.counts.add("connections_closed")
-            existing.abort("the peer has a newer one")
+            existing.abort("the peer has opened a newer stream")
         self.connection_changed(peer_id, self._dialer)
 
     def stream_closed(self, stream: TlsStream) -> None:
@@ -529,7 +533,7 @@ class TlsNetwork:
             except (BlockingIOError, ConnectionAbortedError):
                 continue
             except OSError as error:  # usually too many open files
-                logger.warning("a connection of a peer cannot be taken: %s", reason_of(error))
+                logger.warning("failed to accept a peer connection: %s", reason_of(error))
                 await asyncio.sleep(1)
                 continue
             if sum(other == host for other in self._handshakes.values()) >= _MAX_HANDSHAKES_PER_HOST:
@@ -556,7 +560,7 @@ class TlsNetwork:
                 elif self.libp2p is not None:
                     self.libp2p.accept(socket.socket(fileno=connection.detach()))
         except (AgentWorldError, OSError) as error:
-            logger.debug("a connection did not become a stream: %r", error)
+            logger.debug("failed to set up an inbound connection: %r", error)
 
 
 async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:
@@ -568,7 +572,9 @@ async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> 
         stream.close()
         raise
     if stream.is_closed:
-        raise PeerUnavailable("the other end is not who was dialled, speaks no TLS streams, or refuses this node")
+        raise PeerUnavailable(
+            "the remote node is not the expected peer, does not support TLS streams, or rejected this node"
+        )
 
 
 async def _wait_readable(connection: socket.socket) -> None:
@@ -585,7 +591,7 @@ def _listen(host: str, port: int) -> socket.socket:
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
-        message = f"the network cannot listen: {reason_of(error)}"
+        message = f"cannot listen for peer connections: {reason_of(error)}"
         raise NotAvailable(message, field="p2p_port", value=host_port(host, port), remedy=remedy_of(error)) from error
     listener.setblocking(False)
     return listener

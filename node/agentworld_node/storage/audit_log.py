@@ -132,7 +132,7 @@ class AuditLog:
                 reported = False
             except OSError as error:
                 level = logging.DEBUG if reported else logging.ERROR
-                log.log(level, "the audit log cannot be written, waiting: %s", error)
+                log.log(level, "failed to write the audit log, will retry: %s", error)
                 reported = True
                 self._has_queued.set()
                 await asyncio.sleep(RETRY_SECONDS)
@@ -142,7 +142,7 @@ class AuditLog:
         try:
             self._finish_write(*self._write(list(self._waiting)))
         except OSError as error:
-            log.warning("%d entries of the audit log could not be written: %s", len(self._waiting), error)
+            log.warning("failed to write %d entries to the audit log: %s", len(self._waiting), error)
 
     def _load(self, data: bytes) -> None:
         """Load the file's entries up to the first one that breaks the hash chain.
@@ -165,12 +165,12 @@ class AuditLog:
         rest = data[self._size :]
         if not rest:
             return
-        reason = f"{len(rest)} bytes of a write that was never finished are cut"
+        reason = f"truncated {len(rest)} bytes of an incomplete write"
         if any(map(is_entry, rest.split(b"\n"))):
             # A crash can only tear the last write. Complete entries after the invalid one mean that the file was
             # damaged or edited, so it is kept as evidence.
             self._damaged_content = data
-            reason = f"the next entry does not fit, and the file is kept as {AUDIT}.damaged-N: {problem}"
+            reason = f"the next entry is invalid, so the file is kept as {AUDIT}.damaged-N: {problem}"
         log.warning("%s, after entry %d: %s", self._path, self._chain.sequence, reason)
         self.add(LOG, {"sequence": self._chain.sequence}, "cut", reason=reason)
 

@@ -56,10 +56,10 @@ class WorldFileDamaged(StorageFailed):
 
     def __init__(self, reason: str, *, file: Path):
         super().__init__(
-            f"the world file is damaged: {reason}",
+            f"the world database is damaged: {reason}",
             field="data_folder",
             value=file.parent,
-            remedy="start the node again: it keeps all that can be read, and fetches the rest",
+            remedy="restart the node. It keeps all readable data and fetches the rest from its peers",
         )
 
 
@@ -70,12 +70,13 @@ class HistoryMissing(StorageFailed):
 
     def __init__(self, data_dir: Path, *, first_height: int):
         super().__init__(
-            f"the blocks here begin with {first_height}, and there is no whole snapshot to start from",
+            f"the stored blocks start at height {first_height}, and there is no complete snapshot to start from",
             field="data_folder",
             value=data_dir,
             remedy=(
-                "keep the folder, and start the node while its peers run: it takes one from them; or "
-                f"`agentworld store repair --node-data {shlex.quote(str(data_dir))} --from URL` takes it from that node"
+                "keep the data directory, and start the node while its peers are running, so that it can fetch a "
+                "snapshot from them. Alternatively, fetch one from a specific node with `agentworld store repair "
+                f"--node-data {shlex.quote(str(data_dir))} --from URL`"
             ),
         )
 
@@ -85,14 +86,14 @@ class VotesMissing(StorageFailed):
 
     code = "votes_missing"
 
-    def __init__(self, path: Path, reason: str = "the file is not there"):
+    def __init__(self, path: Path, reason: str = "the file is missing"):
         super().__init__(
-            f"it is not known what this node has signed: {reason}",
+            f"cannot determine which votes this node has signed: {reason}",
             field="path",
             value=path,
             remedy=(
-                "put it back as it was; if it is lost, "
-                f"`agentworld store repair --node-data {shlex.quote(str(path.parent))}` says what to do"
+                "restore the file exactly as it was. If it is lost, run `agentworld store repair --node-data "
+                f"{shlex.quote(str(path.parent))}` for instructions"
             ),
         )
 
@@ -110,7 +111,7 @@ class BlobNotFound(NotFound):
     code = "blob_not_found"
 
     def __init__(self, blob_hash: str):
-        super().__init__("no such blob", field="blob_hash", value=blob_hash)
+        super().__init__("blob not found", field="blob_hash", value=blob_hash)
         self.blob_hash = blob_hash
 
 
@@ -121,10 +122,13 @@ class BlobCorrupt(StorageFailed):
 
     def __init__(self, blob_hash: str):
         super().__init__(
-            "the stored bytes are others",
+            "the stored blob does not match its hash",
             field="blob_hash",
             value=blob_hash,
-            remedy="a running node fetches it from its peers, and `agentworld store repair` from a replica",
+            remedy=(
+                "a running node fetches it again from its peers. For a stopped node, `agentworld store repair` "
+                "fetches it from a replica"
+            ),
         )
         self.blob_hash = blob_hash
 
@@ -151,7 +155,10 @@ def storage_error(error: OSError, *, operation: str, path: Path) -> StorageFaile
     reason = error.strerror or str(error)
     if is_disk_full(error):
         return StorageFull(
-            f"no room for {operation}: {reason}", field="path", value=path, remedy="free space or enlarge the volume"
+            f"out of disk space while {operation}: {reason}",
+            field="path",
+            value=path,
+            remedy="free up disk space or expand the volume",
         )
     remedy = remedy_of(error) or "check the disk and its mount"
     return StorageFailed(f"{operation} failed: {reason}", field="path", value=path, remedy=remedy)

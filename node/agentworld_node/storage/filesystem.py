@@ -225,7 +225,7 @@ def take_lock(lock: Callable[[Path], File], path: Path, *, activity: str) -> Fil
     try:
         return lock(path)
     except BlockingIOError as error:
-        remedy = f"stop it first (`fuser {path}` names it)"
+        remedy = f"stop that process first (`fuser {path}` shows its process ID)"
         raise DataDirLocked(f"another process {activity}", field="path", value=path.parent, remedy=remedy) from error
 
 
@@ -254,7 +254,9 @@ class DataDirWatch:
         """
         if self._read_inode() != self._inode:
             raise StorageFailed(
-                "was deleted, moved or replaced while the node ran", field="data_folder", value=self._path.parent.parent
+                "was deleted, moved or replaced while the node was running",
+                field="data_folder",
+                value=self._path.parent.parent,
             )
 
     def _read_inode(self) -> tuple[int, int] | None:

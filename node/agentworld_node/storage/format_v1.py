@@ -108,7 +108,7 @@ def check_readable(data_dir: Path) -> None:
     The migration would otherwise treat that part as empty, and then delete the rest.
     """
     for path in (data_dir / name for name in (LOG, INDEX, PINS, *_V1_DIRECTORIES)):
-        with typed_errors("reading the data directory of format 1", path):
+        with typed_errors("reading the format 1 data directory", path):
             if path.is_symlink() and not path.exists():
                 raise StorageFailed(
                     f"{path.name} is a link to {path.readlink()}, which does not exist",
@@ -122,7 +122,10 @@ def check_readable(data_dir: Path) -> None:
 
 def migration_notice(data_dir: Path) -> str:
     """Return the warning that tells the user the consequences of migrating a format 1 data directory."""
-    notice = f"{data_dir} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
+    notice = (
+        f"{data_dir} will be migrated to data format 2. This cannot be undone, and earlier releases cannot open the "
+        "directory afterward"
+    )
     device = data_dir.stat().st_dev
     if any(location.stat().st_dev != device for location in blob_locations(data_dir) if location.exists()):
         free_mib = shutil.disk_usage(data_dir).free // 2**20

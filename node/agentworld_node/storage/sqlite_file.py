@@ -98,7 +98,7 @@ class SqliteFile(ABC):
 
         Pass ``exclusive`` if no process can write to the database meanwhile. SQLite then creates no files next to it.
         """
-        with typed_errors(f"opening the {cls.name}", path):
+        with typed_errors(f"opening {path.name}", path):
             wal = path.with_name(path.name + "-wal")
             has_wal = wal.exists() and wal.stat().st_size > 0
         # SQLite coordinates readers and writers through a -shm file next to the database. If we cannot create files in
@@ -137,7 +137,7 @@ class SqliteFile(ABC):
                 connection.execute(f"PRAGMA application_id={application_id}")
                 connection.execute(f"PRAGMA user_version={version}")
         elif stored_id != application_id:
-            raise self._damage_error("it holds something else")
+            raise self._damage_error("it is a different kind of database")
         return int(self._connection.execute("PRAGMA user_version").fetchone()[0])
 
     @abstractmethod
@@ -222,7 +222,7 @@ class SqliteFile(ABC):
         try:
             yield
         except OverflowError as error:
-            raise InvalidField("has an integer that SQLite cannot hold", field=self.name) from error
+            raise InvalidField("contains an integer that is too large for SQLite", field=self.name) from error
         except sqlite3.Error as error:
             code = getattr(error, "sqlite_errorcode", None)
             primary = None if code is None else code & 0xFF
@@ -230,23 +230,26 @@ class SqliteFile(ABC):
                 raise self._damage_error(str(error)) from error
             if primary == sqlite3.SQLITE_FULL or (primary == sqlite3.SQLITE_IOERR and self._is_disk_full()):
                 raise StorageFull(
-                    f"no room for the {self.name}",
+                    "out of disk space",
                     field=self.name,
                     value=self._path,
-                    remedy="free space or enlarge the volume",
+                    remedy="free up disk space or expand the volume",
                 ) from error
             if primary in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
                 raise Busy(self.busy_message, field=self.name, value=self._path) from error
-            remedy = "check the disk and its mount, then start the node again"
+            remedy = "check the disk and its mount, then restart the node"
             if code in _LOCKING_ERRORS:
-                remedy = "use a disk on which files can be locked and mapped, such as a local one or a block device"
+                remedy = (
+                    "use a file system that supports file locking and memory mapping, such as a local disk or a "
+                    "block device"
+                )
             elif primary == sqlite3.SQLITE_ERROR:
                 remedy = (
                     f"SQLite {sqlite3.sqlite_version} has rejected a statement. If another program has changed the"
                     " tables, restore the file from a backup; otherwise report this as a bug"
                 )
             raise StorageFailed(
-                f"the {self.name} failed: {error}", field=self.name, value=self._path, remedy=remedy
+                f"a database operation failed: {error}", field=self.name, value=self._path, remedy=remedy
             ) from error
 
     def _is_disk_full(self) -> bool:

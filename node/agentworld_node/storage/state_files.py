@@ -72,7 +72,7 @@ class StateFiles:
             self._sizes = {**self._cached_sizes(), height: _disk_usage(len(data))}
             self._evict()
         except (OSError, AgentWorldError) as error:
-            log.warning("the state of height %d is not kept: %s", height, error)
+            log.warning("failed to cache the state at height %d: %s", height, error)
 
     def get(self, height: int) -> Tree | None:
         """Return the cached state of a height, or None if its file is missing or cannot be decoded."""
@@ -82,7 +82,7 @@ class StateFiles:
             del data  # the tree in Rust copies the entries, and three copies of a state would exceed its budget
             return tree_from_sorted(list(zip(entries.keys, entries.values, strict=True)))
         except (OSError, ValueError, zlib.error, AgentWorldError) as error:
-            log.warning("the file of the state of height %d cannot be read: %s", height, error)
+            log.warning("failed to read the cached state at height %d: %s", height, error)
             return None
 
     def remove(self, height: int) -> None:
@@ -91,7 +91,7 @@ class StateFiles:
         try:
             self._files.remove(self._cache_dir / str(height))
         except OSError as error:
-            log.warning("the file of the state of height %d cannot be removed: %s", height, error)
+            log.warning("failed to remove the cached state at height %d: %s", height, error)
 
     def _cached_sizes(self) -> dict[int, int]:
         """Return the disk usage in bytes of each cached height. The first call scans the directory."""

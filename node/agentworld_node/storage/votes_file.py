@@ -51,14 +51,14 @@ class VotesFile(SqliteFile):
     """
 
     name = "votes"
-    busy_message = "another process uses the votes"
+    busy_message = "another process is using the vote database"
     busy_timeout_seconds = 5.0
     settings = ("journal_mode=WAL",)
 
     def _prepare(self) -> None:
         version = self._create_or_check([_TABLE], application_id=_APPLICATION_ID, version=FORMAT)
         if version > FORMAT:
-            raise NewerFormat("the file of votes", version, known=FORMAT, field=str(self._path))
+            raise NewerFormat("the vote database", version, known=FORMAT, field=str(self._path))
         self._run_integrity_check()
 
     def _damage_error(self, reason: str) -> VotesMissing:

@@ -186,7 +186,7 @@ class WorldFile(SqliteFile):
     """
 
     name = "world file"
-    busy_message = "another process writes into the world file"
+    busy_message = "another process is writing to the world database"
     busy_timeout_seconds = 10.0
     settings = (
         f"page_size={_PAGE_BYTES}",
@@ -230,7 +230,7 @@ class WorldFile(SqliteFile):
     def _prepare(self) -> None:
         version = self._create_or_check(_TABLES, application_id=_APPLICATION_ID, version=FORMAT)
         if version > FORMAT:
-            raise NewerFormat("the data folder", version, known=FORMAT, field=str(self._path))
+            raise NewerFormat("the data directory", version, known=FORMAT, field=str(self._path))
 
     @property
     def data_dir(self) -> Path:
@@ -253,7 +253,7 @@ class WorldFile(SqliteFile):
     def _check_places(self, query: str) -> None:
         with self._use_connection() as connection:
             if row := connection.execute(f"{query} LIMIT 1").fetchone():
-                raise self._damage_error(f"its tables do not agree on the blobs at place {row[0]}")
+                raise self._damage_error(f"its tables are inconsistent for the blobs at position {row[0]}")
 
     def _damage_error(self, reason: str) -> WorldFileDamaged:
         error = WorldFileDamaged(reason, file=self._path)
@@ -432,7 +432,7 @@ class WorldFile(SqliteFile):
         identified = [(content_id(data), data) for data in items]
         blobs = dict(identified)
         if (largest := max(map(len, blobs.values()), default=0)) > MAX_BLOB_BYTES:
-            raise TooLarge(f"a blob may have {MAX_BLOB_BYTES} bytes", field="blob", value=largest)
+            raise TooLarge(f"must be at most {MAX_BLOB_BYTES} bytes", field="blob", value=largest)
         with self.transaction(durable=durable):
             new_ids = self.missing(blobs)
             if len(new_ids) < len(blobs) and (damaged := self.missing_or_corrupt(blobs.keys() - new_ids)):
@@ -657,7 +657,11 @@ class WorldFile(SqliteFile):
         with self.transaction():
             existing = next((item for item in self.directories() if item.epoch == row.epoch), row)
             if existing != row:
-                raise StateMismatch(f"epoch {row.epoch} has another directory here", field="directory", value=row.hash)
+                raise StateMismatch(
+                    f"a different membership directory is already stored for epoch {row.epoch}",
+                    field="directory",
+                    value=row.hash,
+                )
             self._write("INSERT OR IGNORE INTO directories VALUES (?, ?, ?)", [(row.epoch, _key(row.hash), row[2])])
 
     def directories(self) -> list[DirectoryRow]:
@@ -695,7 +699,11 @@ class WorldFile(SqliteFile):
             self._write("INSERT OR IGNORE INTO pinned VALUES (?, ?, ?, ?)", rows)
             for table, limit in (("pins", MAX_PINS), ("pinned", MAX_PINNED_BLOBS)):
                 if self._rows(f"SELECT count(*) FROM {table}")[0][0] > limit:  # noqa: S608
-                    raise TooManyPins(f"there may be {limit} {table}", field="pins", remedy="remove a pin first")
+                    raise TooManyPins(
+                        f"the limit of {limit} {'pins' if table == 'pins' else 'pinned blobs'} would be exceeded",
+                        field="pins",
+                        remedy="remove a pin first",
+                    )
             return self.count_pinned(pin.hash)
 
     def unpin(self, blob_hash: str) -> None:
@@ -737,8 +745,8 @@ def fingerprint(key: str) -> bytes:
 def _key(blob_hash: str) -> bytes:
     """Convert a content id to its binary database key. Raises InvalidBlobHash if it is malformed."""
     if not is_hash(blob_hash):
-        remedy = "use 64 lower-case hexadecimal digits"
-        raise InvalidBlobHash("is not a content id", field="blob_hash", value=blob_hash, remedy=remedy)
+        remedy = "use 64 lowercase hexadecimal digits"
+        raise InvalidBlobHash("is not a valid content ID", field="blob_hash", value=blob_hash, remedy=remedy)
     return bytes.fromhex(blob_hash)
 
 

@@ -106,7 +106,7 @@ class HistoryFetcher:
         """
         if self._has_recent_blocks or self.ledger.first_height == 1:
             return None
-        return f"fetching the blocks before {self.ledger.first_height}"
+        return f"fetching the blocks before height {self.ledger.first_height}"
 
     # Requests on behalf of clients
 
@@ -167,12 +167,14 @@ class HistoryFetcher:
         async def verify_receipt(_peer_id: str, response: bytes) -> Receipt:
             receipt = decode(Receipt, response)
             if not 0 < receipt.height < self.ledger.first_height:
-                raise NotFound("is of a block that this node has", field="height", value=receipt.height)
+                raise NotFound("is not below this node's first block", field="height", value=receipt.height)
             (bundle,) = await self._fetch_blocks(receipt.height, 1)
             root = bundle.block.receipts_root
             block_receipts = decode_receipts((await self._fetch_blobs([root]))[root])
             if receipt.action_id != action_id or receipt not in block_receipts:
-                raise StateMismatch("is not in the block that it names", field="action_id", value=action_id)
+                raise StateMismatch(
+                    "is not in the block that the receipt refers to", field="action_id", value=action_id
+                )
             return receipt
 
         request = encode(GetContents(self.ledger.genesis.world_id, (action_id,), None))
@@ -183,8 +185,8 @@ class HistoryFetcher:
             # A storage node that has every block that is not pruned does not wait for unresponsive peers: it reports
             # that there is no receipt.
             if error.retryable and not self._older_blocks_are_pruned():
-                raise Busy(f"cannot tell yet whether an older block has the action: {error}") from error
-            log.debug("no peer shows the receipt of %s: %s", action_id, error)
+                raise Busy(f"cannot determine yet whether an older block contains the action: {error}") from error
+            log.debug("failed to fetch the receipt of %s from any peer: %s", action_id, error)
             return None
 
     async def _serve_receipt(self, _peer_id: str, payload: bytes) -> bytes:
@@ -194,7 +196,7 @@ class HistoryFetcher:
         )
         receipt = next(filter(None, map(self.ledger.receipt, request.ids[:1])), None)
         if receipt is None:
-            raise NotFound("this node has no such receipt", field="ids")
+            raise NotFound("receipt not found on this node", field="ids")
         return encode(receipt)
 
     async def blob(self, content_hash: str) -> bytes:
@@ -225,7 +227,7 @@ class HistoryFetcher:
             return blobs | await self.content.fetch(missing)
         except PeerUnavailable as error:
             # The only node of a world has no peer to wait for, so a blob that the bucket does not have is missing.
-            raise NotFound("is neither here nor in the bucket", field="content_id", value=missing[0]) from error
+            raise NotFound("not found on this node or in the bucket", field="content_id", value=missing[0]) from error
 
     async def _fetch_blocks(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
         """Fetch between one and ``limit`` verified blocks from height ``start`` on, below the ledger's first height.
@@ -263,10 +265,10 @@ class HistoryFetcher:
     def _verify_blocks(self, bundles: tuple[BlockBundle, ...], start: int, count: int) -> tuple[BlockBundle, ...]:
         """Return the blocks after verifying that they have the requested heights and valid commit certificates."""
         if not bundles:
-            raise NotFound("has no such block", field="height", value=start)
+            raise NotFound("block not found on the peer", field="height", value=start)
         heights = [bundle.block.height for bundle in bundles]
         if heights != list(range(start, start + len(bundles))) or len(bundles) > count:
-            raise StateMismatch("are not the blocks that were asked for", field="height", value=start)
+            raise StateMismatch("the peer returned different blocks than requested", field="height", value=start)
         for bundle in bundles:
             check_standalone(bundle, self.ledger.directory_at(bundle.block.height))
         return bundles
@@ -309,7 +311,12 @@ class HistoryFetcher:
         try:
             await self.content.requester.request(GET_CONTENT, encode(request), verify_response, peers=peers)
         except AgentWorldError as error:
-            log.info("the blocks from %d on stay: no node with the role storage gives them: %s", first, error)
+            log.info(
+                "not pruning the blocks from height %d onward: failed to fetch them from any node with the storage "
+                "role: %s",
+                first,
+                error,
+            )
             return False
         return True
 
@@ -348,7 +355,9 @@ class HistoryFetcher:
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                log.info("the blocks before %d have to wait: %s", self.ledger.first_height, error)
+                log.info(
+                    "failed to backfill the blocks before height %d, will retry: %s", self.ledger.first_height, error
+                )
                 self._has_recent_blocks = True
                 await asyncio.sleep(self.retry_seconds)
             if self._has_recent_blocks:
@@ -394,14 +403,16 @@ class HistoryFetcher:
         for bundle in reversed(bundles):
             if following is None or block_hash_of(bundle.block) != following.prev_block_hash:
                 height = bundle.block.height
-                raise HashMismatch("is not the block that the next one names", field="height", value=height)
+                raise HashMismatch(
+                    "the block's hash does not match the parent hash in the next block", field="height", value=height
+                )
             following = bundle.block
 
 
 async def _require_blob(request: GetContents, _peer_id: str, response: bytes) -> None:
     """Raise NotFound unless the response contains the single blob that was requested."""
     if not check_contents(request, decode(Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)):
-        raise NotFound("does not have the block", field="ids", value=request.ids[0])
+        raise NotFound("block not found on the peer", field="ids", value=request.ids[0])
 
 
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:

@@ -78,9 +78,9 @@ class BlobRepairer:
             await self.content.store(damaged, self.ledger)
         except AgentWorldError as error:
             unrepaired = await asyncio.to_thread(self.ledger.missing_or_corrupt, damaged)
-            log.warning("%d damaged blobs cannot be had now: %s", len(unrepaired), error)
+            log.warning("failed to fetch %d damaged blobs, will retry: %s", len(unrepaired), error)
         if len(unrepaired) < len(damaged):
-            log.info("%d damaged blobs are here again", len(damaged) - len(unrepaired))
+            log.info("repaired %d damaged blobs", len(damaged) - len(unrepaired))
         for content_hash in damaged:
             self._damaged.pop(content_hash, None)
         for content_hash in unrepaired:
@@ -96,7 +96,7 @@ class BlobRepairer:
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                log.warning("the blobs cannot be checked now: %s", error)
+                log.warning("failed to check the stored blobs: %s", error)
             await asyncio.sleep(SCRUB_INTERVAL_SECONDS if self.is_intact else RETRY_SECONDS)
 
     async def _scrub(self) -> bool:

@@ -161,7 +161,7 @@ class BlobExchange:
             if error is not None:
                 raise error
         if unavailable_ids:
-            raise NotFound("no peer has it", field="content_id", value=unavailable_ids[0])
+            raise NotFound("not found on any peer", field="content_id", value=unavailable_ids[0])
 
     async def _fetch_batch(self, request: GetContents, holders: set[str]) -> dict[str, bytes]:
         """Fetch some of the requested blobs from one peer, or else from the bucket, and return them by content id.
@@ -196,7 +196,7 @@ class BlobExchange:
         pieces = await self.fetch(piece_ids, whole=whole)
         blob = await asyncio.to_thread(b"".join, map(pieces.__getitem__, piece_ids))
         if await asyncio.to_thread(content_id, blob) != whole:
-            raise HashMismatch("is not made of these pieces", field="pieces", value=whole)
+            raise HashMismatch("do not match the hash of the whole blob", field="pieces", value=whole)
         return {whole: blob}
 
     # Serving

@@ -56,7 +56,7 @@ BLOCKS_PER_REQUEST = 64
 BYTES_PER_RESPONSE = 4 * 1024 * 1024
 MAX_HEAD_BYTES = 128 * 1024
 UNAVAILABLE_BLOCK_REMEDY = (
-    "name one that stores all blocks; without the role storage, a node begins again at a snapshot"
+    "add a peer that stores all blocks. A node without the storage role restarts from a snapshot instead"
 )
 # A node that does not execute blocks learns of them only from announced heads, so it always lags a little. It counts as
 # in sync for this long after it last had all known blocks.
@@ -88,7 +88,7 @@ class HeadAnnouncer:
         if self._newest is None or self._newest.block_hash != chain.block_hash:
             certificate = self.ledger.certificate(chain.height)
             if certificate is None:
-                raise NotFound("the certificate of the head is missing", field="height", value=chain.height)
+                raise NotFound("the certificate of the latest block is missing", field="height", value=chain.height)
             announce = WorldHeadAnnounce(
                 world_id=chain.world_id,
                 height=chain.height,
@@ -198,10 +198,13 @@ class Synchronizer:
         A lag of up to two blocks counts as in sync, unless the node is still working through a backlog.
         """
         if self.lost_blocks and self.ledger.height >= self._known_height:
-            return "it takes the newest blocks from the bucket"
+            return "the node is fetching the latest blocks from the bucket"
         if self.lost_blocks:
-            local_blocks = f"blocks up to {self.ledger.height}" if self.ledger.height else "no block"
-            return f"it has {local_blocks} of a world that had {self._known_height}, and waits for a node that has them"
+            local_blocks = f"blocks only up to height {self.ledger.height}" if self.ledger.height else "no blocks"
+            return (
+                f"the node has {local_blocks}, but the world had reached height {self._known_height}; waiting for a "
+                "peer that has the missing blocks"
+            )
         if monotonic_ms() < self._in_sync_until_ms:
             return None
         lag = self.network_height - self.ledger.height
@@ -260,7 +263,9 @@ class Synchronizer:
                 return "rejected"
             head = decode(WorldHeadAnnounce, payload, limit=MAX_HEAD_BYTES)
             if head.world_id != self._world_id:
-                raise WrongWorld("the head is of another world", field="world_id", value=head.world_id)
+                raise WrongWorld(
+                    "the announced block belongs to a different world", field="world_id", value=head.world_id
+                )
             self.presence.record_head(peer_id, head.height)
             if head.height <= self.ledger.height:
                 self._on_known_head(head)
@@ -290,9 +295,7 @@ class Synchronizer:
         # All peers announce the same head, so we verify it only once.
         if directory is not None and head_id != self._verified_head:
             if head.height <= self.ledger.chain.horizon and directory != self.ledger.directory_at(head.height):
-                raise StateMismatch(
-                    "is not in force at this height", field="directory_epoch", value=head.directory_epoch
-                )
+                raise StateMismatch("is not active at this height", field="directory_epoch", value=head.directory_epoch)
             check_head(head, directory)
             self._verified_head = head_id
             self.has_peer_contact = True
@@ -306,7 +309,7 @@ class Synchronizer:
         If it certifies a different block than the one that this node has committed, the conflict is reported.
         """
         if head.height < 1:
-            raise StateMismatch("heights begin with 1", field="height", value=head.height)
+            raise StateMismatch("must be at least 1", field="height", value=head.height)
         local_hash = self.ledger.block_hash(head.height)
         if local_hash == head.block_hash:
             self.record_decided(head.height)
@@ -319,7 +322,7 @@ class Synchronizer:
         if local_hash is not None and local_hash != head.block_hash and self.conflict is None:
             self.conflict = HeadConflict(head, known_hash=local_hash)
             self.metrics.count("agentworld_evidence_total")
-            log.critical("%s; more validators than may lie have signed twice", self.conflict)
+            log.critical("%s; more validators have signed conflicting votes than the protocol tolerates", self.conflict)
             certificate = self.ledger.certificate(head.height)
             if certificate is not None:
                 for evidence in evidence_from_certificates(certificate, head.certificate):
@@ -385,7 +388,7 @@ class Synchronizer:
                 not_found=not_found_peers,
             )
         except AgentWorldError as error:
-            log.debug("no peer gives block %d: %s", start, error)
+            log.debug("failed to fetch block %d from any peer: %s", start, error)
             # Detect that the block exists but no peer can serve it. A peer that is merely not ahead of us sends an
             # empty response, whereas a peer that has deleted the block responds with an error.
             if isinstance(error, BucketUnavailable) or (
@@ -426,11 +429,13 @@ class Synchronizer:
             # A response with blocks may have been truncated. Only an empty one shows that the peer has no more.
             self.has_peer_contact = True
             if self._claims.pop(peer_id, 0) >= start:
-                reason = f"has not block {start}, as it said"
+                reason = f"did not return block {start}, which it had announced"
                 self.requester.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=reason)
-            raise NotFound("has no newer block", field="height", value=start)
+            raise NotFound("the peer has no newer block", field="height", value=start)
         if bundles[0].block.height != start:
-            raise StateMismatch("is not the block that was asked for", field="height", value=bundles[0].block.height)
+            raise StateMismatch(
+                "the peer returned a different block than requested", field="height", value=bundles[0].block.height
+            )
         self._catching_up = len(bundles) > SMALL_LAG
         await self._apply(bundles)
 

@@ -89,5 +89,5 @@ class BucketFallback:
         if not blocks:
             self._next_attempt_at = now + RETRY_DELAY_SECONDS
             return ()
-        log.info("blocks from %d on are taken from the bucket: no node has them", first_height)
+        log.info("fetching the blocks from height %d onward from the bucket, because no node has them", first_height)
         return blocks

@@ -56,7 +56,7 @@ async def measure_offset(network: Network, peer_id: str) -> int | None:
     try:
         response = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
     except AgentWorldError as error:
-        log.debug("cannot measure the clock of %s: %s", peer_id, error)
+        log.debug("failed to measure the clock offset of %s: %s", peer_id, error)
         return None
     round_trip_ms = monotonic_ms() - sent_ms
     if len(response) != TIME_BYTES or round_trip_ms > TIMEOUT_MS:
@@ -120,7 +120,7 @@ class ClockMonitor:
             return None
         skew = ClockSkew(node_id=self._node_id, ahead_ms=-max(refusing.values()), others=tuple(sorted(refusing)))
         return InvalidField(
-            f"the validators would drop this action for its timestamp: {skew.describe_at(self._node_id)}",
+            f"the validators would drop this action because of its timestamp: {skew.describe_at(self._node_id)}",
             field="timestamp_ms",
             value=timestamp_ms,
             remedy=f"{REMEDY}, then submit it again",

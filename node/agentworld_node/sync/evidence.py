@@ -84,16 +84,16 @@ class SharedEvidence(SignedSet[Equivocation]):
         """
         vote = item.first
         if vote.world_id != self.ledger.genesis.world_id:
-            raise WrongWorld("is another world", field="first.world_id", value=vote.world_id)
+            raise WrongWorld("refers to a different world", field="first.world_id", value=vote.world_id)
         directory = self.ledger.directory(vote.directory_epoch)
         if directory is None:
-            raise StateMismatch("is not known here", field="first.directory_epoch", value=vote.directory_epoch)
+            raise StateMismatch("is not known to this node", field="first.directory_epoch", value=vote.directory_epoch)
         try:
             check_equivocation(item, directory)
         except (StateMismatch, Unauthorized) as error:
             # We have the right directory, so this proof can never become valid, and the sender cannot have verified it.
             # Raise an error that gets the sender banned.
-            raise InvalidField(f"proves nothing: {error}", field="evidence") from error
+            raise InvalidField(f"is not a valid proof of equivocation: {error}", field="evidence") from error
 
     async def add(self, item: Equivocation) -> bool:
         await self.ledger.store_evidence(item)
@@ -101,5 +101,11 @@ class SharedEvidence(SignedSet[Equivocation]):
             return False
         self.metrics.count("agentworld_evidence_total")
         offender, phase, proof_id = offender_of(item), phase_name(item), evidence_id(item)
-        log.error("validator %s signed two %ss at height %d: evidence %s", offender, phase, item.first.height, proof_id)
+        log.error(
+            "validator %s signed two conflicting %ss at height %d: evidence %s",
+            offender,
+            phase,
+            item.first.height,
+            proof_id,
+        )
         return True

@@ -73,7 +73,7 @@ class GenesisCheck:
             try:
                 self._record(peer_id, await self._fetch_hash(peer_id, may_fetch_genesis=is_other_party))
             except AgentWorldError as error:
-                log.debug("cannot compare the genesis with %s: %s", peer_id, error)
+                log.debug("failed to compare the genesis with %s: %s", peer_id, error)
             else:
                 return
 
@@ -101,18 +101,20 @@ class GenesisCheck:
         self._on_result(peer_id, peer_hash)
         refused = self.refused()
         if peer_id not in refused and len(refused) < MAX_REFUSED:
-            log.warning("refusing peer %s: its genesis is %s, this node's is %s", peer_id, peer_hash, self._own_hash)
+            log.warning(
+                "rejecting peer %s: its genesis is %s, but this node's is %s", peer_id, peer_hash, self._own_hash
+            )
             self._refused_until_ms[peer_id] = monotonic_ms() + REFUSAL_MS
 
 
 def _parse_hash(data: bytes) -> str:
     if len(data) != HASH_BYTES:
-        raise InvalidField(f"must have {HASH_BYTES} bytes", field="genesis_hash", value=len(data))
+        raise InvalidField(f"must be {HASH_BYTES} bytes", field="genesis_hash", value=len(data))
     return data.hex()
 
 
 def _hash_of_complete_genesis(data: bytes, peer_id: str) -> str:
     draft = read_draft(data, file=peer_id)
     if not isinstance(draft.document, Genesis) or not draft.is_final:
-        raise InvalidField("has no complete genesis yet", field=peer_id)
+        raise InvalidField("does not have a complete genesis yet", field=peer_id)
     return genesis_hash(draft.document)

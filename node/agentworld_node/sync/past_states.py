@@ -98,7 +98,11 @@ class PastStates:
             try:
                 self._queue_write(await self._rebuild_fully(height))
             except AgentWorldError as error:
-                log.warning("the states before height %d are computed when somebody asks: %s", height, error)
+                log.warning(
+                    "failed to precompute the states before height %d, so they will be rebuilt on request: %s",
+                    height,
+                    error,
+                )
                 return
             await asyncio.sleep(REBUILD_DELAY_SECONDS)
 
@@ -138,7 +142,7 @@ class PastStates:
         """
         newest = self.ledger.height
         if height > newest:
-            message = f"is not committed yet; the newest height is {newest}"
+            message = f"is not committed yet; the latest height is {newest}"
             raise NotFound(message, field="block", value=height, remedy="try again later")
         async with self._rebuild_lock:
             state = self._cache.get(height) or await self._rebuild(height)
@@ -160,8 +164,13 @@ class PastStates:
             self._queue_write(state)
         if stop_height < height:
             self.cache(state)
-            message = f"the state of height {height} is being rebuilt, and is at height {stop_height}"
-            raise Busy(message, field="height", remedy="ask again, and it goes on", retry_after_ms=RETRY_AFTER_MS)
+            message = f"the state at height {height} is still being rebuilt and has reached height {stop_height}"
+            raise Busy(
+                message,
+                field="height",
+                remedy="repeat the request to continue the rebuild",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
         return state
 
     async def _load_nearest(self, height: int) -> StateView:
@@ -219,7 +228,7 @@ class PastStates:
                 blobs = await self.history.snapshot(str(block.snapshot_ref))
                 return await asyncio.to_thread(_restore_state, block, blobs.__getitem__)
         except AgentWorldError as error:
-            log.debug("the snapshot of height %d is not to be had: %s", height, error)
+            log.debug("the snapshot at height %d is unavailable: %s", height, error)
             return None
 
     async def _replay_batch(self, state: StateView, count: int) -> StateView:
@@ -231,8 +240,8 @@ class PastStates:
         try:
             journals = await self.history.journals(start, limit=min(count, first - start, FETCH_BATCH_BLOCKS))
         except NotFound as error:
-            message = f"the state cannot be rebuilt, because block {start} is neither here nor at a peer"
-            remedy = f"ask for one after height {first}, or a node that stores the whole history"
+            message = f"cannot rebuild the state, because neither this node nor its peers have block {start}"
+            remedy = f"request a state after height {first}, or use a node that stores the full history"
             raise NotFound(message, field="height", remedy=remedy) from error
         return await asyncio.to_thread(_replay, state, journals)
 
@@ -241,7 +250,9 @@ def _restore_state(block: WorldBlock, fetch: Fetch) -> StateView:
     """Load the state from a block's snapshot, and raise HashMismatch if it does not have the block's state root."""
     tree = restore_snapshot(load_manifest(str(block.snapshot_ref), fetch), fetch)
     if tree.root != block.state_root:
-        raise HashMismatch(f"the snapshot has {tree.root}", field="block.state_root", value=block.state_root)
+        raise HashMismatch(
+            f"does not match the snapshot's state root {tree.root}", field="block.state_root", value=block.state_root
+        )
     return StateView(block.height, block_hash_of(block), tree.root, tree)
 
 
@@ -261,5 +272,9 @@ def _replay(state: StateView, journals: Iterable[tuple[WorldBlock, Iterable[Worl
                 tree, pending, pending_bytes = replay_events(tree, pending), [], 0
     tree = replay_events(tree, pending)
     if tree.root != block.state_root:
-        raise HashMismatch(f"the events lead to {tree.root}", field="block.state_root", value=block.state_root)
+        raise HashMismatch(
+            f"does not match the state root {tree.root} that results from the block's events",
+            field="block.state_root",
+            value=block.state_root,
+        )
     return StateView(block.height, block_hash_of(block), tree.root, tree)

@@ -136,7 +136,7 @@ class PeerFinder:
                     await self._look_up_directories()
                 self.sync.record_decided(proven_height(head, self._directory))
             except AgentWorldError as error:
-                log.debug("a head from a lookup: %s", error)
+                log.debug("ignoring a block announcement from a peer lookup: %s", error)
         providers = await self._find_providers(self._needed_height() or self.ledger.height + 1)
         self._connect(self._listed, providers)  # the listed peers may have changed during the lookups
 
@@ -240,7 +240,7 @@ class PeerFinder:
         except AgentWorldError as error:
             if isinstance(error, RequestFailed) and error.remote_code == WrongWorld.code:
                 self.sync.requester.scores.ban(
-                    peer_id, CONNECTION_SUBJECT, monotonic_ms(), why="it is of another world"
+                    peer_id, CONNECTION_SUBJECT, monotonic_ms(), why="belongs to a different world"
                 )
                 return
         await self.genesis_check.compare(peer_id, is_known=peer_id in self.known())
@@ -279,7 +279,7 @@ class PeerFinder:
         record, own = decode(LogStart, value, limit=MAX_MEMBERSHIP_RECORD_BYTES), self._own_membership_record()
         count = len(record.directories)
         if record != dataclasses.replace(own, directories=own.directories[:count]):
-            raise StateMismatch("are not those of this node", field="directories", value=count)
+            raise StateMismatch("do not match this node's membership directories", field="directories", value=count)
         return count + 1
 
     def _directory(self, epoch: int) -> Directory | None:
@@ -295,7 +295,7 @@ class PeerFinder:
                 if len(links) >= max(len(self._fetched_directories), len(self.ledger.chain.directories)):
                     self._fetched_directories = await self.fetch_directories([link.content_hash for link in links])
             except AgentWorldError as error:
-                log.debug("directories from a lookup: %s", error)
+                log.debug("failed to look up newer membership directories: %s", error)
 
     async def _provide_forever(self) -> None:
         while True:

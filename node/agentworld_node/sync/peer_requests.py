@@ -102,7 +102,7 @@ class PeerRequester:
             for request, (peer_id, started_ms) in pending.items():
                 # Cancel the requests that are no longer needed. Penalize a peer only if it is overdue.
                 if request.cancel() and monotonic_ms() - started_ms >= self.scores.timeout_ms(peer_id, protocol):
-                    reason = f"slower than usual in answering {protocol}"
+                    reason = f"responded to {protocol} more slowly than usual"
                     self.scores.record_failure(
                         peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - started_ms, why=reason
                     )
@@ -165,7 +165,7 @@ class PeerRequester:
             already_banned = self.scores.is_banned(peer_id, protocol, monotonic_ms())
             log.log(
                 logging.DEBUG if already_banned else logging.WARNING,
-                "%s answers %s wrongly: %s",
+                "peer %s sent an invalid response to %s: %s",
                 peer_id,
                 protocol,
                 error,
@@ -189,7 +189,7 @@ def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit
     """
     request = decode(kind, payload, limit=limit)
     if request.world_id != world_id:
-        raise WrongWorld("this node serves another world", field="world_id", value=request.world_id)
+        raise WrongWorld("this node serves a different world", field="world_id", value=request.world_id)
     return request
 
 

@@ -167,7 +167,7 @@ class RefusedMessages:
             self._scores.ban(peer_id, subject, monotonic_ms(), why=str(error))
             self._ban_count += 1
         is_warning = must_ban and self._ban_count <= MAX_LOGGED_REFUSALS
-        log.log(logging.WARNING if is_warning else logging.DEBUG, "%s from %s refused: %s", subject, peer_id, error)
+        log.log(logging.WARNING if is_warning else logging.DEBUG, "rejected %s from %s: %s", subject, peer_id, error)
 
 
 class SignedSetExchange(Generic[Item]):
@@ -289,7 +289,7 @@ class SignedSetExchange(Generic[Item]):
                     elif accepted is False:
                         refused += 1
         except AgentWorldError as error:
-            log.debug("%s of %s: %s", self._items.request, peer_id, error)
+            log.debug("the request %s to %s failed: %s", self._items.request, peer_id, error)
             return None
         return SetComparison(in_sync=False, missing=len(missing), merged=merged, refused=refused)
 
@@ -334,7 +334,7 @@ class SignedSetExchange(Generic[Item]):
             )
             if differing_labels is not None:
                 return sorted(differing_labels.difference(map(self._items.label, self._items.items())))
-        raise MalformedEncoding("its set cannot be compared", field="cells")
+        raise MalformedEncoding("the peer's set cannot be compared with this node's", field="cells")
 
     async def _request(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
         """Request either items of a peer's set, or more of its sketch (the summary from which differences are decoded).
@@ -408,4 +408,4 @@ async def publish(network: Network, name: str, payload: bytes) -> None:
     try:
         await network.publish(name, payload)
     except AgentWorldError as error:
-        log.error("a message on %s cannot be sent: %s", name, error)  # noqa: TRY400
+        log.error("failed to publish a message on %s: %s", name, error)  # noqa: TRY400

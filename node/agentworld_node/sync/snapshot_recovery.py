@@ -43,7 +43,7 @@ async def recover_snapshot(
     ``open_error`` is the error with which opening the ledger failed. It is raised again if no snapshot can be fetched
     within the timeout. If ``network`` is given, it must not be started yet; this function starts and stops it.
     """
-    log.warning("%s. Peers are asked for one", open_error.message)
+    log.warning("%s; requesting a snapshot from peers", open_error.message)
     # The ledger is opened without its state. It still has its blocks, which tell us the snapshots to request.
     genesis = read_genesis(Path(config.genesis_file))
     settings = watch_settings(config)
@@ -72,7 +72,10 @@ async def recover_snapshot(
         while not (await snapshots.repair_snapshot() or await snapshots.start_from_peers()):
             if clock() >= deadline:
                 if ledger.retention.keeps_history:
-                    hint = "without the role storage it also takes a newer one, behind a gap in its history"
+                    hint = (
+                        "without the storage role, the node also accepts a newer snapshot, which leaves a gap in its "
+                        "history"
+                    )
                     open_error.remedy = f"{open_error.remedy}; {hint}"
                 raise open_error
             await asyncio.sleep(RETRY_SECONDS)

@@ -108,7 +108,7 @@ class StateSync:
                 except AgentWorldError as error:
                     if self.ledger.failure is not None:
                         raise
-                    log.warning("the snapshot of height %d cannot be used: %s", bundle.block.height, error)
+                    log.warning("failed to use the snapshot at height %d: %s", bundle.block.height, error)
                     if error.retryable:
                         may_succeed_later = True
             if not may_succeed_later:
@@ -126,9 +126,9 @@ class StateSync:
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                log.info("the snapshot of height %d cannot be had now: %s", block.height, error)
+                log.info("failed to fetch the snapshot at height %d: %s", block.height, error)
             else:
-                log.info("the snapshot of height %d is whole again", block.height)
+                log.info("repaired the snapshot at height %d", block.height)
                 return True
         return False
 
@@ -182,7 +182,9 @@ class StateSync:
         block = offer.bundle.block
         directories = await self.directories(offer.directories)
         if not 1 <= block.directory_epoch <= len(directories):
-            raise StateMismatch("is not among the directories", field="directory_epoch", value=block.directory_epoch)
+            raise StateMismatch(
+                "is not one of the offered membership directories", field="directory_epoch", value=block.directory_epoch
+            )
         await asyncio.to_thread(check_standalone, offer.bundle, directories[block.directory_epoch - 1])
         if block.snapshot_ref is None:
             raise StateMismatch("the block has no snapshot", field="snapshot_ref", value=block.height)
@@ -211,7 +213,7 @@ class StateSync:
         chain = await asyncio.to_thread(self._restore_chain, bundle, directories)
         if not await self.ledger.begin_at(chain, bundle):
             return False
-        log.info("the ledger begins at height %d, with a snapshot", bundle.block.height)
+        log.info("started the ledger from the snapshot at height %d", bundle.block.height)
         return True
 
     async def add(self, bundle: BlockBundle) -> None:
@@ -227,7 +229,7 @@ class StateSync:
         try:
             await self._store_snapshot(bundle.block)
         except (NotFound, BucketUnavailable) as error:
-            log.info("the snapshot of height %d is no longer retained: %s", bundle.block.height, error)
+            log.info("the snapshot at height %d is no longer available: %s", bundle.block.height, error)
         await self.ledger.add(bundle, links)
 
     async def _store_results(self, bundle: BlockBundle) -> None:
@@ -291,6 +293,6 @@ class StateSync:
         height = chain.height - chain.height % chain.parameters.snapshot_interval
         bundle = self.ledger.bundle(height) if height >= max(lowest, self.ledger.first_height) else None
         if bundle is None:
-            raise NotFound("this node has no snapshot from this height on", field="from_height", value=lowest)
+            raise NotFound("this node has no snapshot at or above this height", field="from_height", value=lowest)
         carried = create_log_start(chain).directories
         return encode(SnapshotOffer(bundle, tuple(item.content_hash for item in carried)))

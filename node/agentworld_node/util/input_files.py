@@ -31,7 +31,7 @@ def read_file(path: Path, *, field: str | None = None, max_bytes: int = MAX_BYTE
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", **error_fields) from error
     if len(data) > max_bytes:
-        raise InvalidField(f"is larger than {max_bytes} bytes", **error_fields, remedy="split it")
+        raise InvalidField(f"is larger than {max_bytes} bytes", **error_fields, remedy="split it into smaller files")
     return data
 
 
@@ -57,5 +57,5 @@ def decode_argument(argument: str, *, field: str) -> str:
     except UnicodeError:
         if is_unicode(argument):
             return argument
-        remedy = "set the terminal to UTF-8, or give a file"
-        raise InvalidField("is not text in UTF-8", field=field, value=ascii(argument), remedy=remedy) from None
+        remedy = "set the terminal's encoding to UTF-8, or pass a file instead"
+        raise InvalidField("is not valid UTF-8", field=field, value=ascii(argument), remedy=remedy) from None

@@ -20,7 +20,7 @@ _LIBRARIES = {"_sqlite3": "SQLite", "_ssl": "OpenSSL", "_ctypes": "libffi", "zli
 if sys.version_info >= (3, 14):
     _LIBRARIES["_zstd"] = "libzstd"
 
-_OTHER_PYTHON = "install agent-world into another Python, such as one from `uv python install` or conda-forge"
+_OTHER_PYTHON = "install agent-world with a different Python, such as one from `uv python install` or conda-forge"
 
 
 def explain_import_error(error: ImportError) -> Unsupported | None:
@@ -30,7 +30,7 @@ def explain_import_error(error: ImportError) -> Unsupported | None:
         return None
     return Unsupported(
         f"this Python ({sys.executable}) was built without {library}, or cannot load it: {error}",
-        remedy=f"install the development package of {library} and build Python again, or {_OTHER_PYTHON}",
+        remedy=f"install the development package of {library} and rebuild Python, or {_OTHER_PYTHON}",
     )
 
 
@@ -58,12 +58,14 @@ def check_interpreter() -> None:
 
     check_sqlite_version()
     if not sqlite3.threadsafety:
-        raise Unsupported("the SQLite of this Python was built without support for threads", remedy=_OTHER_PYTHON)
+        raise Unsupported("this Python's SQLite library was built without thread support", remedy=_OTHER_PYTHON)
     with contextlib.closing(sqlite3.connect(":memory:")) as connection:
         try:
             connection.execute("SELECT json('[]')")  # optional before SQLite 3.38; the alert queue needs it
         except sqlite3.Error as error:
-            message = "the SQLite of this Python was built without the JSON functions"
+            message = "this Python's SQLite library was built without the JSON functions"
             raise Unsupported(message, remedy=_OTHER_PYTHON) from error
     if not ssl.HAS_TLSv1_3:
-        raise Unsupported(f"this Python uses {ssl.OPENSSL_VERSION}, which does not have TLS 1.3", remedy=_OTHER_PYTHON)
+        raise Unsupported(
+            f"this Python uses {ssl.OPENSSL_VERSION}, which does not support TLS 1.3", remedy=_OTHER_PYTHON
+        )

@@ -27,10 +27,10 @@ _YAML_ONLY_SYNTAX = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
 # Pairs of a pattern in PyYAML's error message and the remedy to suggest.
 _REMEDIES = (
-    ("'`'", "remove the backquotes, such as the fence of a block in Markdown"),
+    ("'`'", "remove the backticks, such as a Markdown code fence"),
     (r"'\\t'", "indent with spaces, not tabs"),
-    ("mapping values are not allowed", "put text with a colon in quotes, or correct the indentation"),
-    ("expected ':'|block end", "correct the indentation, or add what is missing in the line before"),
+    ("mapping values are not allowed", "quote any string that contains a colon, or correct the indentation"),
+    ("expected ':'|block end", "correct the indentation, or complete the previous line"),
 )
 
 
@@ -48,27 +48,27 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
         documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
     except yaml.reader.ReaderError as error:
         position = format_position(text, error.position)
-        message = f"is not YAML: {position}: the character U+{error.character:04X} is not allowed"
-        raise InvalidField(message, field=field, remedy="remove it") from None
+        message = f"is not valid YAML: {position}: the character U+{error.character:04X} is not allowed"
+        raise InvalidField(message, field=field, remedy="remove the character") from None
     except yaml.MarkedYAMLError as error:
         problem, mark = str(error.problem), error.problem_mark or error.context_mark
         location = f"{format_position(text, mark.index)}: " if mark else ""
         lines = text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []
-        remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct it")
+        remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct the syntax")
         if any("\N{NO-BREAK SPACE}" in line for line in lines):
-            remedy = "replace the no-break space (U+00A0) here or in the line before by a plain one"
-        raise InvalidField(f"is not YAML: {location}{problem}", field=field, remedy=remedy) from None
+            remedy = "replace the no-break space (U+00A0) in this line or the previous line with a regular space"
+        raise InvalidField(f"is not valid YAML: {location}{problem}", field=field, remedy=remedy) from None
     except RecursionError:
-        raise InvalidField("is nested too deep", field=field) from None
+        raise InvalidField("is nested too deeply", field=field) from None
     except (ValueError, OverflowError):
-        message = r"is not YAML: it names a character beyond \U0010FFFF"
-        raise InvalidField(message, field=field, remedy="correct it") from None
+        message = "is not valid YAML: it contains an escape sequence above \\U0010FFFF"
+        raise InvalidField(message, field=field, remedy="correct the escape sequence") from None
     except _RejectedNode as error:
         message = f"{format_position(text, error.node.start_mark.index)}: {error.message}"
         excerpt = text[error.node.start_mark.index : error.node.end_mark.index][:40]
         raise InvalidField(message, field=field, value=excerpt, remedy=error.remedy) from None
     if _count_values(documents, {}) >= MAX_VALUES:
-        message = "refers to itself, or repeats itself too often"
+        message = "contains recursive aliases, or expands to too many values"
         raise InvalidField(message, field=field, remedy="write it without aliases")
     return documents
 
@@ -107,13 +107,13 @@ class _Loader(yaml.SafeLoader):
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         """Construct a dict with string keys, as in JSON, and reject duplicate keys."""
         if not isinstance(node, yaml.MappingNode):
-            raise _RejectedNode(node, "this is no mapping", "remove its tag")
+            raise _RejectedNode(node, "expected a mapping", "remove its tag")
         seen = set()
         for key_node, _ in node.value:
             if key_node.tag != f"{_TAG}merge":
                 key = self._construct_key(key_node)
                 if key in seen:
-                    raise _RejectedNode(key_node, "this key stands twice in one mapping", "keep one of them")
+                    raise _RejectedNode(key_node, "duplicate key in a mapping", "keep only one of the entries")
                 seen.add(key)
         self.flatten_mapping(node)
         return {self._construct_key(key): self.construct_object(value, deep=deep) for key, value in node.value}
@@ -122,7 +122,7 @@ class _Loader(yaml.SafeLoader):
         """Construct a boolean from one of its YAML 1.1 spellings, such as ``yes`` or ``off``."""
         word = str(self.construct_scalar(node)).lower()
         if word not in _BOOLEAN_WORDS:
-            raise _RejectedNode(node, "is neither true nor false", "write true or false")
+            raise _RejectedNode(node, "is not a boolean", "write true or false")
         return word in _TRUE_WORDS
 
     def construct_string(self, node: yaml.ScalarNode) -> str:
@@ -130,7 +130,9 @@ class _Loader(yaml.SafeLoader):
         value = str(self.construct_scalar(node))
         if not is_unicode(value):
             raise _RejectedNode(
-                node, "this text holds half a character", r"write the character itself, or \U and 8 digits"
+                node,
+                "the string contains an unpaired surrogate",
+                "write the character itself, or \\U followed by 8 hexadecimal digits",
             )
         return value
 
@@ -150,13 +152,15 @@ class _Loader(yaml.SafeLoader):
             if not -(2**63) <= value < 2**64:
                 raise ValueError(text)
         except ValueError:
-            raise _RejectedNode(node, "is no number of at most 64 bits", "put it in quotes if it is text") from None
+            raise _RejectedNode(
+                node, "is not a finite number of at most 64 bits", "quote it if it is a string"
+            ) from None
         return value
 
     def _construct_key(self, node: yaml.Node) -> str:
         key = self.construct_object(node, deep=True)
         if not isinstance(key, str | int | float):
-            raise yaml.constructor.ConstructorError(problem="a key must be text", problem_mark=node.start_mark)
+            raise yaml.constructor.ConstructorError(problem="a key must be a string", problem_mark=node.start_mark)
         return key if isinstance(key, str) else json.dumps(key)
 
 

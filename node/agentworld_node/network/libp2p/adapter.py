@@ -82,7 +82,7 @@ class Libp2pAdapter:
             async with asyncio.timeout(_START_TIMEOUT_SECONDS):
                 await self._ready
         except Exception as error:
-            raise NotAvailable(f"libp2p did not start: {error!r}") from error
+            raise NotAvailable(f"failed to start libp2p: {error!r}") from error
 
     async def stop(self) -> None:
         """Stop the host within seconds, releasing its thread and sockets.
@@ -98,7 +98,7 @@ class Libp2pAdapter:
                 await self._thread_exited.wait()
         except TimeoutError:
             self.network.counts.add("host_failures")
-            logger.error("the thread of libp2p did not end within %g s and is left behind", _STOP_TIMEOUT_SECONDS)  # noqa: TRY400
+            logger.error(("the libp2p thread did not stop within %g s; abandoning it"), _STOP_TIMEOUT_SECONDS)  # noqa: TRY400
         else:
             self._thread.join()
 
@@ -170,7 +170,7 @@ class Libp2pAdapter:
             lambda session: session.dial(ip, port, peer_id), "", _DIAL_TIMEOUT_SECONDS
         )
         if not remote_id:
-            raise PeerUnavailable("it does not answer, or not as libp2p")
+            raise PeerUnavailable("the peer did not respond, or does not support libp2p")
         return remote_id
 
     # Callbacks from the session
@@ -235,7 +235,7 @@ class Libp2pAdapter:
                 with trio.move_on_after(seconds):
                     outcome = await operation(session)
             except Exception as error:  # A failed operation must not crash the session.
-                logger.debug("libp2p failed: %r", error, exc_info=True)
+                logger.debug("a libp2p operation failed: %r", error, exc_info=True)
             finally:
                 self.bridge.to_asyncio(_complete_future, future, outcome)
 
@@ -259,7 +259,7 @@ class Libp2pAdapter:
                         self.bridge.to_asyncio(_complete_future, self._ready, error)
                         return
                     self.bridge.add("host_failures")
-                    logger.exception("the libp2p host broke down and is started again")
+                    logger.exception("the libp2p host crashed; restarting it")
                     self._stopping.wait(_RESTART_DELAY_SECONDS)
         finally:
             self.bridge.to_asyncio(self._thread_exited.set)
@@ -443,4 +443,4 @@ class Session:
 async def _raise_on_exit(manager: ManagerAPI) -> None:
     """Raise when a libp2p service exits, so that a silent exit crashes the session and causes a restart."""
     await manager.wait_finished()
-    raise RuntimeError("a libp2p service has ended")
+    raise RuntimeError("a libp2p service exited unexpectedly")

@@ -137,7 +137,7 @@ class Channels:
             try:
                 net_stream = await self.host.new_stream(muxed_conn.peer_id, [PROTOCOL])
             except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
-                logger.debug("no request stream to %s: %r", muxed_conn.peer_id, error)
+                logger.debug("failed to open a request stream to %s: %r", muxed_conn.peer_id, error)
             nursery.cancel_scope.cancel()
         return net_stream
 

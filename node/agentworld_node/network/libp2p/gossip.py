@@ -251,7 +251,7 @@ class GuardedPubsub(Pubsub):
         except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
             if isinstance(error, FrameError):
                 self._bridge.add("malformed")
-            logger.debug("gossip from %s ended: %r", stream.muxed_conn.peer_id, error)
+            logger.debug("the gossip stream from %s ended: %r", stream.muxed_conn.peer_id, error)
         self._abort(stream.muxed_conn)
 
     async def _read_rpcs(self, stream: INetStream) -> None:
@@ -277,7 +277,7 @@ class GuardedPubsub(Pubsub):
         except DecodeError as error:
             raise FrameError(str(error)) from error
         if len(rpc.subscriptions) > self.max_subscriptions_per_peer:
-            raise FrameError(f"{len(rpc.subscriptions)} subscriptions")
+            raise FrameError(f"too many subscriptions ({len(rpc.subscriptions)})")
         for message in rpc.publish:
             await self.push_msg(forwarder, message)
         for subscription in rpc.subscriptions:
@@ -306,7 +306,7 @@ class GuardedPubsub(Pubsub):
                     data += _frame_rpc(rpc) if rpc is not None else b""
                 await raw_stream.write(data)
         except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
-            logger.debug("gossip to %s ended: %r", peer_id, error)
+            logger.debug("the gossip stream to %s ended: %r", peer_id, error)
             self._abort(stream.muxed_conn)
             self.reset_stale_peers()
 

@@ -114,7 +114,7 @@ class Kademlia:
                 if addresses := _tcp_addresses(info.addrs)[:MAX_PROVIDER_ADDRESSES]:
                     providers.append(Peer(check_peer_id(str(info.peer_id)), addresses))
             except InvalidField as error:
-                logger.debug("a provider from the DHT: %s", error)
+                logger.debug("ignoring an invalid provider record from the DHT: %s", error)
         return providers
 
     async def put(self, key: str, value: bytes) -> int:
@@ -150,7 +150,7 @@ class Kademlia:
                 with trio.move_on_after(_QUERY_TIMEOUT_SECONDS):
                     results.append(await query(peer))
             except Exception as error:  # noqa: BLE001 - libp2p's errors have no common base class
-                logger.debug("asking %s about a key of the DHT: %r", peer, error)
+                logger.debug("failed to query %s for a DHT key: %r", peer, error)
 
         closest = await self._dht.peer_routing.find_closest_peers_network(key, _REPLICAS)
         async with trio.open_nursery() as nursery:
@@ -183,7 +183,7 @@ class _VersionValidator(Validator):
 
     def _version_of(self, key: str, value: bytes) -> int:
         if key not in self._validators:
-            raise InvalidField("is not kept here", field="key", value=key)
+            raise InvalidField("is not a key that this node stores", field="key", value=key)
         return self._validators[key](value)
 
 
@@ -207,7 +207,7 @@ class _DialingHost:
     async def _dial(self, peer_id: ID) -> None:
         self._dialed_peers = {peer for peer in self._dialed_peers if self._swarm.get_connections(peer)}
         if len(self._dialed_peers) >= _MAX_EXTRA_CONNECTIONS:
-            raise SwarmException("Kademlia has as many connections as it may")
+            raise SwarmException("the Kademlia connection limit has been reached")
         self._dialed_peers.add(peer_id)
         # libp2p considers a peer gone only after an error, not when its own, longer timeout expires. So raise one.
         with trio.fail_after(_DIAL_TIMEOUT_SECONDS):

@@ -111,7 +111,7 @@ async def _wait_for_window(stream: YamuxStream) -> None:
         if stream.send_window > 0:
             return
         if trio.current_time() > deadline:
-            raise MuxedStreamError(f"the peer has read nothing for {_WINDOW_TIMEOUT_SECONDS:g} s")
+            raise MuxedStreamError(f"the peer has not read any data for {_WINDOW_TIMEOUT_SECONDS:g} s")
         await trio.sleep(0.005)
     raise MuxedStreamError("the stream is closed for sending")
 
@@ -147,7 +147,10 @@ async def _update_window(self: YamuxStream, *, bytes_read: int = 0) -> None:
 def apply() -> bool:
     """Apply the patches once per process. Return False, without patching, if the libp2p version does not match."""
     if importlib.metadata.version("libp2p") != _PATCHED_VERSION:
-        logger.warning("libp2p is not %s and is used as it is: slower, with shorter queues", _PATCHED_VERSION)
+        logger.warning(
+            "the installed libp2p is not version %s, so it runs unpatched, which is slower and has shorter queues",
+            _PATCHED_VERSION,
+        )
         return False
     for owner, name, replacement in (
         # Creating a resolver would trigger a deferred import, and the node resolves names itself.

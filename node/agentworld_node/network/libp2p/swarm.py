@@ -136,7 +136,7 @@ class SingleConnectionSwarm(Swarm):
                 for existing in self.get_connections(peer_id):
                     if self._keeps_existing(existing, peer_id, new_direction=direction):
                         await _close_socket(muxed_conn)
-                        raise SwarmException(f"peer {peer_id} is connected already")
+                        raise SwarmException(f"peer {peer_id} is already connected")
                     with trio.move_on_after(_CLOSE_TIMEOUT_SECONDS):
                         await self.abort(existing).wait()
                 self._opened_at[peer_id] = trio.current_time()
@@ -198,7 +198,7 @@ class SingleConnectionSwarm(Swarm):
             await _close_socket(connection.muxed_conn)
             await connection.close()
         except Exception as error:  # noqa: BLE001 - the connection is being discarded anyway
-            logger.debug("closing a connection: %r", error)
+            logger.debug("failed to close a connection: %r", error)
         with trio.move_on_after(_CLOSE_TIMEOUT_SECONDS):  # another task may have started closing it first
             await self._aborting[connection].wait()
         self._aborting.pop(connection).set()
@@ -237,7 +237,7 @@ class SingleConnectionSwarm(Swarm):
             # If we returned, the caller would hold the inbound slot until the swarm stops. Raising once the connection
             # has closed releases the slot.
             await muxed_conn.event_closed.wait()
-            raise SwarmException("the connection has ended")
+            raise SwarmException("the connection is closed")
         return muxed_conn
 
     def set_stream_handler(self, stream_handler: StreamHandlerFn) -> None:
@@ -253,7 +253,7 @@ class SingleConnectionSwarm(Swarm):
                 await stream_handler(stream)
             except Exception as error:  # An unhandled exception would terminate the swarm.
                 self._counters.add("malformed")
-                logger.debug("a stream of %s ended: %r", stream.muxed_conn.peer_id, error, exc_info=True)
+                logger.debug("a stream from %s ended: %r", stream.muxed_conn.peer_id, error, exc_info=True)
                 await stream.reset()
 
         super().set_stream_handler(guarded)

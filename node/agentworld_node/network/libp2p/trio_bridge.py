@@ -36,7 +36,7 @@ class TrioBridge(Counters):
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
         except RuntimeError:
-            logger.debug("the event loop has ended")
+            logger.debug("dropping a call from libp2p: the event loop is closed")
 
     async def run_in_asyncio(self, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call on the asyncio loop, and wait in trio until it has run.
@@ -56,7 +56,7 @@ class TrioBridge(Counters):
                 function(*arguments)
             except Exception:  # An unhandled exception here would terminate the trio loop.
                 self.add("host_failures")
-                logger.exception("a call into the thread of libp2p failed")
+                logger.exception("a call into the libp2p thread failed")
 
         with contextlib.suppress(trio.RunFinishedError):
             if (token := self.token) is not None:
