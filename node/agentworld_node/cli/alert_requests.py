@@ -43,7 +43,7 @@ async def fetch_validator_status(url: str) -> NodeStatus:
         status = NodeStatus.from_json(await client.status())
         if "validator" not in status.roles:
             names = ", ".join(member.member_id for member in (await client.directory()).members)
-            remedy = f"ask a validator: {names}"
+            remedy = f"send the request to a validator: {names}"
             raise NotFound("only validators raise alerts", field="gateway", value=status.node_id, remedy=remedy)
         return status
 
@@ -85,5 +85,5 @@ def _load_node_signer(node_id: str, directory: Directory, key: Path | None) -> E
         signer = KeyDir(key_dir).choose(member.keys) if member is not None and key_dir.is_dir() else None
         if signer is not None:
             return signer
-    remedy = f"run this in the pod of {node_id}, or give --key with one of its signing keys"
-    raise InvalidField("is required: the keys of the node are not on this machine", field="--key", remedy=remedy)
+    remedy = f"run this in the pod of {node_id}, or pass one of its signing keys with --key"
+    raise InvalidField("is required because the node's keys are not on this machine", field="--key", remedy=remedy)

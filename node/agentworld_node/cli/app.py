@@ -278,7 +278,7 @@ def root(
         bool, typer.Option("--version", is_eager=True, callback=_show_version, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Run, act in and verify deterministic, replayable worlds for agents."""
+    """Run, interact with and verify deterministic multi-agent simulations."""
 
 
 def _print_failure(error: AgentWorldError, output: Output) -> None:

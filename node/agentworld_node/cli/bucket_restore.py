@@ -33,7 +33,7 @@ from agentworld_node.supervisor.restore import RestorePlan, build_restore_manife
 from agentworld_node.util.input_files import read_file
 
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
-_CREDENTIALS_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
+_CREDENTIALS_REMEDY = "use -f to pass a Secret that contains accessKeyId and secretAccessKey"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +53,9 @@ class RestoreJob:
         Secrets that the user gave replace generated Secrets of the same name.
         """
         if self.store_spec.secret_ref is None:
-            raise InvalidField("has no key for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY)
+            raise InvalidField(
+                "no bucket credentials were provided for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY
+            )
         with progress_bar("verifying") as advance:
             generated = await build_restore_manifests(
                 self.source,
@@ -148,8 +150,10 @@ async def open_bucket(
     with open_store(store, lambda entry: credentials[entry.key], world_id) as objects:
         genesis_id = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
-            message = "whoever writes to the bucket may have put another world there: compare the hash of its genesis,"
-            _warn(f"{message} {genesis_id}, with the one that you know, or give that with --genesis-hash")
+            _warn(
+                "anyone with write access to the bucket could have replaced the world in it. Compare its genesis hash,"
+                f" {genesis_id}, with the hash that you expect, or pass the expected hash with --genesis-hash"
+            )
         yield (
             BucketSource(objects, genesis_id),
             dataclasses.replace(store, secret_ref=SecretName(name=secret_name) if secret_name else None),
@@ -161,8 +165,8 @@ async def _warn_if_bucket_grew(source: BucketSource, restore_plan: RestorePlan) 
     tip = await source.tip()
     if tip is not None and tip.height > restore_plan.restore_point.height and not restore_plan.restore_point.is_past:
         _warn(
-            f"the bucket has grown to block {tip.height}: the old world still runs. Stop it, and restore again"
-            " before you start this one. Two copies that both run make two histories"
+            f"the bucket has grown to block {tip.height}, so the original world is still running. Stop it and restore"
+            " again before you start the restored world. If both copies run, their histories will diverge"
         )
 
 
@@ -180,8 +184,8 @@ def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
     if parts.scheme == "s3":
         path = [parts.netloc, *path]
     if parts.scheme not in ("s3", "http", "https") or len(path) < 2:
-        remedy = "write https://HOST/BUCKET/PREFIX/WORLD, or s3://BUCKET/PREFIX/WORLD"
-        raise InvalidField("does not name a world in a bucket", field="BUCKET", value=url, remedy=remedy)
+        remedy = "use the form https://HOST/BUCKET/PREFIX/WORLD or s3://BUCKET/PREFIX/WORLD"
+        raise InvalidField("is not the URL of a world in a bucket", field="BUCKET", value=url, remedy=remedy)
     endpoint = f"{parts.scheme}://{parts.netloc}"
     if parts.scheme == "s3":
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
@@ -201,8 +205,8 @@ def _bucket_from_manifests(documents: Sequence[tuple[str, object]]) -> tuple[Obj
             world = parse_manifest(document)
             if isinstance(world, World) and world.spec.storage.object_store is not None:
                 return world.spec.storage.object_store, world.spec.world_id
-    remedy = "give its URL, or the manifest of a World with spec.storage.objectStore with -f"
-    raise InvalidField("is not named", field="BUCKET", remedy=remedy)
+    remedy = "specify the bucket URL, or use -f to pass a World manifest that sets spec.storage.objectStore"
+    raise InvalidField("is required", field="BUCKET", remedy=remedy)
 
 
 def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
@@ -220,7 +224,7 @@ def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dic
     if all(from_environment.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
         return "", from_environment
     raise InvalidField(
-        "has no key",
+        "no bucket credentials were found (temporary credentials with AWS_SESSION_TOKEN are not supported)",
         field="--file",
         remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}",
     )

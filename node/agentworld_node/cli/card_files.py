@@ -29,5 +29,5 @@ def write_card(card: Card) -> Path:
     try:
         write_atomically(file, f"{card.text()}\n".encode())
     except OSError as error:
-        raise system_refused(error, "the card cannot be written", path=file.absolute()) from error
+        raise system_refused(error, "failed to write the card", path=file.absolute()) from error
     return file

@@ -22,7 +22,7 @@ from agentworld_node.cli.signing_prompt import print_risks
 from agentworld_node.supervisor.files import locked
 from agentworld_node.supervisor.world_dir import UNSIGNED_DIR
 
-SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
+SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy completed by other parties has a different hash."
 
 
 def write_draft(path: Path, draft: Draft) -> Draft:
@@ -88,17 +88,18 @@ def _describe_next_step(draft: Draft, path: Path, state: str) -> str:
     if missing and draft.is_shared and not isinstance(draft.document, Genesis):
         next_command = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
         gossip_note = (
-            "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
+            "as long as the world has a quorum, the nodes forward the document to all parties."
+            " Each party's status shows how to sign it"
         )
         advice = gossip_note if state == "offered" or is_in_world_dir else next_command
-        return f"signatures that are missing: {missing}\n{advice}"
+        return f"missing signatures: {missing}\n{advice}"
     if missing:
-        return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
+        return f"missing signatures: {missing}\nnext: agentworld governance sign {file} --key KEY"
     if is_in_world_dir:
-        return "enough have signed it: its world takes it from there"
+        return "the document has enough signatures; the world picks it up automatically"
     if state == "merged":  # A genesis cannot be submitted to a node.
-        return "enough have signed it\nnext: put it back where its world keeps it"
-    return f"enough have signed it\nnext: agentworld governance submit {file}"
+        return "the document has enough signatures\nnext: copy it back to where the world stores it"
+    return f"the document has enough signatures\nnext: agentworld governance submit {file}"
 
 
 def unsigned_dir(world_dir: Path) -> Path:
@@ -112,4 +113,4 @@ def _print_warnings(draft: Draft) -> None:
     if isinstance(document, Directory):
         print_risks(document)
     if isinstance(document, Revocation) and current is not None and document.key_id not in trusted_key_ids(current):
-        console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")
+        console.print("The world has no trusted key with this ID. Run `agentworld keys list` to see the trusted keys.")

@@ -30,13 +30,13 @@ def guarded(run: Callable[[], object]) -> None:
         from agentworld_node.cli.output import print_error
 
         unexpected = AgentWorldError(
-            f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see where it comes from"
+            f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see the traceback"
         )
         if isinstance(error, ImportError):
             unexpected = explain_import_error(error) or unexpected
         if isinstance(error, OSError):
             cwd_is_missing = isinstance(error, FileNotFoundError) and error.filename is None
-            unexpected = system_refused(error, "the current folder, which may be deleted" if cwd_is_missing else "")
+            unexpected = system_refused(error, "the current directory may have been deleted" if cwd_is_missing else "")
 
         print_error(unexpected, Output.table)
         sys.exit(1)

@@ -98,7 +98,7 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
         await node.run(
             server,
             ready=lambda: logging.getLogger("agentworld").info(
-                "node %s of world %s at height %d, http port %d, peer id %s",
+                "node %s of world %s started at height %d, HTTP port %d, peer ID %s",
                 settings.node_id,
                 settings.world_id,
                 node.ledger.height,
@@ -141,7 +141,7 @@ def read_config(path: Path) -> NodeConfig:
 
         documents = read_documents(data, field="--config")
     if len(documents) != 1:
-        raise InvalidField("must hold one document", field="--config", value=path)
+        raise InvalidField("must contain exactly one document", field="--config", value=path)
     return NodeConfig.from_dict(documents[0])
 
 
@@ -149,7 +149,9 @@ def configure_logging(level: str) -> None:
     """Log to standard error at ``level``. Raises InvalidField for an unknown level."""
     names = ("debug", "info", "warning", "error")
     if level.lower() not in names:
-        raise InvalidField("is not a level", field="--log-level", value=level, remedy=f"use {', '.join(names)}")
+        raise InvalidField(
+            "is not a valid log level", field="--log-level", value=level, remedy=f"use one of {', '.join(names)}"
+        )
     handler = logging.StreamHandler()
     handler.setFormatter(LogFormatter())
     logging.basicConfig(level=level.upper(), handlers=[handler])

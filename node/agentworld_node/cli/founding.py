@@ -39,13 +39,16 @@ def check_founder(party: Party, draft: Draft) -> bool:
         for members in (listed, own_members)
     ]
     if listed and keys[0] != keys[1]:
-        message = f"{name} is a founder with other keys than those here"
+        message = f"the genesis lists {name} as a founder, but with different keys than this party has"
         remedy = (
-            "if that is your card, give the folder in which it was made with --data; else take another name with --as"
+            "if the listed card is yours, set --data to the directory in which you created it. Otherwise,"
+            " choose another name with --as"
         )
         if draft.lacks():
             raise InvalidField(message, remedy=remedy)
-        print_note(f"warning: {message}. If they are lost, this card is admitted with --replace")
+        print_note(
+            f"warning: {message}. If the original keys are lost, the other parties can admit this card with --replace"
+        )
     return keys[0] == keys[1]
 
 
@@ -58,20 +61,21 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
     genesis = cast("Genesis", draft.document)
     directory, keys = genesis.directory, governance_keys(genesis.directory)
     print_note(
-        f"The genesis of {genesis.world_id} lists these parties; {directory.governance_threshold} of them govern it."
+        f"The genesis of {genesis.world_id} lists these parties."
+        f" Governance changes must be signed by {directory.governance_threshold} of them."
     )
     for party, members in members_by_party(directory).items():
         addresses = ", ".join(address_of(member) or "no address" for member in members)
         details = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {addresses}"
         if votes is not None:
-            details += "; has signed it" if keys[party] in draft.signer_key_ids else "; has NOT signed it"
+            details += "; has signed" if keys[party] in draft.signer_key_ids else "; has NOT signed"
         if votes is not None and votes.blocks:
             has_voted = any(member.member_id in votes.member_ids for member in members)
             details += ", has voted" if has_voted else f", no vote seen up to block {votes.blocks}"
         print_note(printable(f"  {party}: {details}"))
     if votes is not None:
         print_note(
-            "Anybody can choose a name or list a card. Only a signature or a vote shows that a key's owner took part."
+            "Anyone can choose a name or list a card. Only a signature or a vote proves that a key's owner took part."
         )
     for label, description in describe_genesis_content(genesis):
         print_note(printable(f"  {label}: {description}"))
@@ -90,9 +94,7 @@ def create_wait_reporter() -> Callable[[Draft], None]:
         names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in shortfall.keys])
         message = f"waiting for {shortfall.count} more of {names} to join"
         if len(directory.signatures) >= threshold:
-            message = (
-                f"enough parties have joined; waiting for the second signature of {shortfall.count} more of {names}"
-            )
+            message = f"enough parties have joined; waiting for {shortfall.count} more of {names} to sign a second time"
         if message not in printed:
             printed.append(message)
             print_note(message)

@@ -29,8 +29,12 @@ def governance_signers(files: Sequence[Path], gateway: str, directory: Directory
     """
     world_dir = world_dir_for_gateway(gateway)
     if not files and world_dir is None:
-        remedy = "give --key with a governance key file; on Kubernetes it is in a Secret such as aurora-governance-g1"
-        raise InvalidField("is required: the world behind the gateway does not run here", field="--key", remedy=remedy)
+        remedy = (
+            "pass a governance key file with --key. On Kubernetes, the key is in a Secret such as aurora-governance-g1"
+        )
+        raise InvalidField(
+            "is required because the gateway's world is not running on this machine", field="--key", remedy=remedy
+        )
     candidates = [key_files.load(path) for path in files]
     if not candidates and world_dir is not None:
         candidates = WorldDir(world_dir).all_signers()
@@ -38,8 +42,10 @@ def governance_signers(files: Sequence[Path], gateway: str, directory: Directory
     signers = [signer for signer in candidates if signer.key_id in valid_key_ids]
     if not signers:
         remedy = (
-            "see agentworld keys list" if world_dir is None or not files else "leave --key out: the right one is here"
+            "run `agentworld keys list` to see the governance keys"
+            if world_dir is None or not files
+            else "omit --key to use the governance key that is stored on this machine"
         )
         value = ", ".join(map(str, files)) or world_dir
-        raise Unauthorized("is no governance key of this world", field="--key", value=value, remedy=remedy)
+        raise Unauthorized("is not a governance key of this world", field="--key", value=value, remedy=remedy)
     return signers

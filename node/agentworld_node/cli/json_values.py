@@ -23,7 +23,7 @@ def parse(text: str | bytes, *, field: str) -> Value:
         value = _from_json(document)
         encode_value(value)
     except (ValueError, RecursionError, MalformedEncoding) as error:
-        raise InvalidField(f"is not a JSON document that stands for a value: {error}", field=field) from None
+        raise InvalidField(f"is not valid JSON, or contains an unsupported value: {error}", field=field) from None
     return value
 
 
@@ -51,7 +51,7 @@ def _from_json(value: Any) -> Value:
     if isinstance(value, dict):
         if value.keys() == {HEX}:
             if not isinstance(value[HEX], str):
-                raise ValueError(f"{HEX} must be text")
+                raise ValueError(f"{HEX} must be a string")
             return bytes.fromhex(value[HEX])
         if value.keys() == {CBOR}:
             return encode_value(_from_json(value[CBOR]))

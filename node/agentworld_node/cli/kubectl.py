@@ -47,8 +47,8 @@ class Kubectl:
                 command, stdin=stdin, stdout=pipe, stderr=stderr, text=True, errors="replace"
             )
         except FileNotFoundError:
-            remedy = "install it, or add its folder to PATH"
-            raise NotAvailable("there is no kubectl on this machine", remedy=remedy) from None
+            remedy = "install it, or add its directory to PATH"
+            raise NotAvailable("kubectl was not found", remedy=remedy) from None
 
     def run(self, *arguments: str, input_text: str | None = None) -> str:
         """Run kubectl with ``input_text`` on standard input, and return its output or raise an AgentWorldError."""
@@ -75,17 +75,17 @@ class Kubectl:
         if name is not None and name in worlds:
             return worlds[name]
         if not worlds:
-            remedy = f"name another one with -n; `kubectl get {WORLDS} -A` shows all Worlds"
+            remedy = f"select another namespace with -n. Run `kubectl get {WORLDS} -A` to list all Worlds"
             raise NotFound(f"{self.namespace_phrase} has no World", field="WORLD", value=name, remedy=remedy)
         if name is None:
             raise InvalidField(
-                f"{self.namespace_phrase} has several Worlds", field="WORLD", remedy=f"name {' or '.join(worlds)}"
+                f"{self.namespace_phrase} has several Worlds", field="WORLD", remedy=f"specify {' or '.join(worlds)}"
             )
         raise NotFound(
             f"{self.namespace_phrase} has no such World",
             field="WORLD",
             value=name,
-            remedy=f"name {' or '.join(worlds)}",
+            remedy=f"specify {' or '.join(worlds)}",
         )
 
     @contextlib.contextmanager
@@ -107,14 +107,17 @@ class Kubectl:
 
 def parse_error(stderr: str) -> AgentWorldError:
     """Convert the standard error of a failed kubectl call to the matching AgentWorldError."""
-    lines = stderr.strip().splitlines() or ["kubectl failed and does not say why"]
+    lines = stderr.strip().splitlines() or ["kubectl failed without an error message"]
     message = re.sub(r"^(error: |Error from server( \(\w+\))?: )", "", lines[-1])
     if "forbidden" in stderr.lower():
-        remedy = "ask an admin of the namespace for the role view, or edit to change a World and to reach its nodes"
+        remedy = (
+            "ask a namespace administrator for the view role,"
+            " or for the edit role if you need to change a World or connect to its nodes"
+        )
         return Unauthorized(message, remedy=remedy)
     if "doesn't have a resource type" in stderr:
-        remedy = "install its chart, or choose another cluster with --context"
-        return NotAvailable("this cluster has no agent-world", remedy=remedy)
+        remedy = "install the Helm chart, or select another cluster with --context"
+        return NotAvailable("agent-world is not installed in this cluster", remedy=remedy)
     if "(NotFound)" in stderr:
         return NotFound(message)
-    return NotAvailable(message, remedy="`kubectl cluster-info` shows whether kubectl reaches your cluster")
+    return NotAvailable(message, remedy="run `kubectl cluster-info` to check the connection to your cluster")

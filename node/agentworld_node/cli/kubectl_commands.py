@@ -55,23 +55,32 @@ _LIST = {"apiVersion": "v1", "kind": "List"}
 plugin = typer.Typer(
     name="kubectl agentworld",
     cls=Group,
-    help="Look after the Worlds of your cluster, with the rights that kubectl has.",
+    help="Manage the Worlds in your cluster, using your kubectl credentials.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
 )
 
-Name = Annotated[str | None, typer.Argument(metavar="WORLD", help="Which World; may be left out where there is one.")]
-Namespace = Annotated[str, typer.Option("--namespace", "-n", help="Its namespace; default: that of your kubeconfig.")]
-Context = Annotated[str, typer.Option("--context", help="The cluster, as your kubeconfig calls it.")]
+Name = Annotated[
+    str | None, typer.Argument(metavar="WORLD", help="The name of the World. Optional if the namespace has only one.")
+]
+Namespace = Annotated[
+    str,
+    typer.Option("--namespace", "-n", help="The World's namespace. Default: the namespace of the kubeconfig context."),
+]
+Context = Annotated[str, typer.Option("--context", help="The kubeconfig context to use.")]
 
 
 @command(plugin)
 async def status(
     world: Name = None, namespace: Namespace = "", context: Context = "", output: OutputOption = Output.table
 ) -> Answer:
-    """Show the status of a World and its nodes, like `agentworld status` for a local world."""
+    """Show the status of a World and its nodes, like `agentworld status` for a local world.
+
+    Examples:
+        kubectl agentworld status aurora -n worlds
+    """
     kubectl = Kubectl(namespace=namespace, context=context)
     resource = kubectl.world(world)
     name = str(resource["metadata"]["name"])
@@ -87,8 +96,8 @@ async def status(
             pod for pod in pods if is_pod_running(pod)
         ]
         if not running:
-            hint = f"`{kubectl.format_command(f'describe aw {name}')}` says why"
-            raise NotAvailable("no node of the World runs", remedy=operator_warning or hint)
+            hint = f"run `{kubectl.format_command(f'describe aw {name}')}` to see why"
+            raise NotAvailable("none of the World's nodes is running", remedy=operator_warning or hint)
         running.sort(key=lambda pod: str(pod["metadata"]["labels"].get("app.kubernetes.io/component")) != "gateway")
         pod = str(running[0]["metadata"]["name"])
         with kubectl.port_forward(pod) as url:
@@ -96,7 +105,7 @@ async def status(
                 return await fetch_status_answer(url, state)
             except GatewayUnreachable as error:
                 raise NotAvailable(
-                    f"{pod} does not answer", remedy=f"read `{kubectl.format_command(f'logs {pod}')}`"
+                    f"pod {pod} is not responding", remedy=f"read `{kubectl.format_command(f'logs {pod}')}`"
                 ) from error
     except AgentWorldError:
         if output is not Output.json:
@@ -107,13 +116,17 @@ async def status(
 @command(plugin)
 def leader(
     world: Name = None,
-    to: Annotated[str | None, typer.Option("--to", help="The Validator that is to be the writer from now on.")] = None,
+    to: Annotated[str | None, typer.Option("--to", help="The Validator that becomes the leader.")] = None,
     namespace: Namespace = "",
     context: Context = "",
 ) -> Answer:
-    """Show the writer (the leader that orders actions), or transfer the role with --to.
+    """Show the leader (the validator that orders actions), or transfer leadership with --to.
 
     A transfer loses no action, and block production continues.
+
+    Examples:
+        kubectl agentworld leader aurora
+        kubectl agentworld leader aurora --to aurora-1
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     resource = kubectl.world(world)
@@ -133,7 +146,7 @@ def leader(
     sequencer = (resource.get("status") or {}).get("sequencer") or {}
     holder, term = sequencer.get("holder") or None, sequencer.get("term") or 0
     if not message:
-        message = f"{holder} writes, term {term}" if holder else f"no validator of {name} writes now"
+        message = f"{holder} is the leader (term {term})" if holder else f"{name} currently has no leader"
     return Answer({"world": name, "holder_id": holder, "term": term, "message": message}, lambda: print_line(message))
 
 
@@ -152,14 +165,16 @@ def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
             pending_reasons = [
                 row["message"] for row in conditions_of(resource) if row["reason"] == reasons.WRITER_TRANSFER
             ]
-            reason = pending_reasons[0] if pending_reasons else "the operator has not taken it up"
+            reason = pending_reasons[0] if pending_reasons else "the operator has not processed the request"
             hint = f"`{kubectl.format_command(f'describe aw {name}')}` shows the outcome"
-            raise TimedOut(f"the transfer still waits: {reason}", remedy=missing_operator_warning(kubectl) or hint)
+            raise TimedOut(
+                f"the leader transfer is still pending: {reason}", remedy=missing_operator_warning(kubectl) or hint
+            )
         time.sleep(POLL_SECONDS)
 
 
 def _transfer_events(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
-    """Return the Kubernetes events about completed or refused writer transfers of a World, oldest first."""
+    """Return the Kubernetes events about completed or rejected leader transfers of a World, oldest first."""
     events = kubectl.read("events", f"--field-selector=involvedObject.kind=World,involvedObject.name={name}")["items"]
     transfers = [item for item in events if item["reason"] in (reasons.WRITER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
     return sorted(transfers, key=lambda item: str(item.get("lastTimestamp") or ""))
@@ -167,16 +182,22 @@ def _transfer_events(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
 
 @command(plugin)
 def restart(world: Name = None, namespace: Namespace = "", context: Context = "") -> Answer:
-    """Restart all pods of a World one at a time, while the World keeps running."""
+    """Restart all pods of a World one at a time, while the World keeps running.
+
+    Examples:
+        kubectl agentworld restart aurora
+    """
     kubectl = Kubectl(namespace=namespace, context=context)
     resource, now_ms = kubectl.world(world), unix_ms()
     name, restarted_at = str(resource["metadata"]["name"]), timestamp(now_ms)
     kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{RESTARTED_AT}={restarted_at}")
     blocker = missing_operator_warning(kubectl) or _restart_blocker(resource["spec"], now_ms=now_ms)
     progress = (
-        f"not all pods of {name} restart yet: {blocker}" if blocker else f"the pods of {name} restart one at a time"
+        f"the restart of {name} is delayed for some or all pods: {blocker}"
+        if blocker
+        else f"restarting the pods of {name} one at a time"
     )
-    message = f"{progress}; `{kubectl.format_command(f'describe aw {name}')}` shows how far that is"
+    message = f"{progress}; `{kubectl.format_command(f'describe aw {name}')}` shows the progress"
     return Answer({"world": name, "restarted_at": restarted_at, "message": message}, lambda: print_line(message))
 
 
@@ -184,7 +205,7 @@ def _restart_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
     """Return the reason why a World's spec delays a rolling restart, or an empty string if it does not."""
     for field in ("hibernated", "paused"):
         if spec.get(field):
-            return f"spec.{field} is set; they are once it is false"
+            return f"spec.{field} is true, and the pods will restart once it is false"
     delay = validator_rollout_hold(read_spec(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
     return "" if delay is None else delay.wait_reason
 
@@ -192,8 +213,12 @@ def _restart_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
 @command(plugin)
 def sign(
     world: Name = None,
-    document: Annotated[str, typer.Option("--document", help="Which of those that wait, as the World names it.")] = "",
-    filename: Annotated[Path | None, typer.Option("--filename", "-f", help="A document in a file, to hand in.")] = None,
+    document: Annotated[
+        str, typer.Option("--document", help="Name of the pending document to sign, as the World reports it.")
+    ] = "",
+    filename: Annotated[
+        Path | None, typer.Option("--filename", "-f", help="A file with the document to sign and submit.")
+    ] = None,
     namespace: Namespace = "",
     context: Context = "",
     output: OutputOption = Output.table,
@@ -202,18 +227,26 @@ def sign(
 
     The key is read from its Secret and is never written anywhere. With --filename, the signature is also added to that
     file. A document that already has enough signatures is submitted without signing.
+
+    Examples:
+        kubectl agentworld sign ada --filename genesis.cbor
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     resource = kubectl.world(world)
     name = str(resource["metadata"]["name"])
     if "join" not in resource["spec"]:
         raise StateMismatch(
-            "is no party of a shared world", field="WORLD", value=name, remedy="see docs/guides/governance.md"
+            "is not a party of a shared world",
+            field="WORLD",
+            value=name,
+            remedy="see docs/operations/offline-governance-keys.md",
         )
     waiting = kubectl.read("configmap", f"{name}-unsigned").get("binaryData") or {}
     if filename is None and document not in waiting:
-        remedy = f"name {' or '.join(waiting)}" if waiting else "nothing waits; hand a file in with --filename"
-        raise NotFound("names no document that waits", field="--document", value=document or None, remedy=remedy)
+        remedy = (
+            f"specify {' or '.join(waiting)}" if waiting else "no document is pending; submit a file with --filename"
+        )
+        raise NotFound("must name a pending document", field="--document", value=document or None, remedy=remedy)
     data = read_file(filename) if filename else base64.b64decode(waiting[document])
     draft = read_draft(data, file=str(filename or document))
     # The file's copy of the membership directory is genuine if it has the hash that the World's own nodes report.
@@ -231,11 +264,11 @@ def sign(
     patch = json.dumps({"binaryData": {draft.file_name: base64.b64encode(draft.encode()).decode()}})
     kubectl.run("patch", "configmap", f"{name}-unsigned", "--type=merge", "--patch-file=/dev/stdin", input_text=patch)
     summary = {"world": name, "document": draft.title, "missing": draft.missing()}
-    message = f"signatures that are missing: {draft.missing()}" if draft.lacks() else "enough have signed it"
+    message = f"missing signatures: {draft.missing()}" if draft.lacks() else "it has enough signatures"
     if isinstance(draft.document, Genesis) and not draft.lacks():
         summary["genesis_hash"] = genesis_hash(draft.document)
         message += f"; spec.join.genesisHash is {summary['genesis_hash']}. {SAME_GENESIS_NOTE}"
-    return Answer(summary, lambda: print_line(f"{name} has {draft.title}; {message}"))
+    return Answer(summary, lambda: print_line(f"submitted {draft.title} to {name}; {message}"))
 
 
 def _load_governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
@@ -249,7 +282,9 @@ def _load_governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519S
         data = {entry: base64.b64decode(value) for entry, value in (secret.get("data") or {}).items()}
         if data.get("key-id", b"").decode(errors="replace").strip() in needed_key_ids and "private.pem" in data:
             return Ed25519Signer.from_pem(data["private.pem"], field=f"Secret {secret['metadata']['name']}")
-    raise Unauthorized(f"{draft.title} lacks no signature that {world} can give", remedy=f"it needs {draft.missing()}")
+    raise Unauthorized(
+        f"{world} has no key whose signature {draft.title} still needs", remedy=f"it needs {draft.missing()}"
+    )
 
 
 @command(plugin)
@@ -269,6 +304,9 @@ async def restore(
 
     All blocks are verified first. The original World must be stopped, because two running copies would create two
     histories.
+
+    Examples:
+        kubectl agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     # Query the cluster first, so that an access error appears before the slow verification.
@@ -279,8 +317,8 @@ async def restore(
         manifests = await restore_job.manifests(keys=keys, new_keys=new_keys)
     name = next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
     if name in existing_names:
-        remedy = "name another namespace with -n"
-        raise StateMismatch("is there already, and goes on as it is", field="World", value=name, remedy=remedy)
+        remedy = "choose another namespace with -n"
+        raise StateMismatch("already exists and was left unchanged", field="World", value=name, remedy=remedy)
     for item in manifests:
         item["metadata"].pop("namespace", None)  # This is the namespace of the original World.
     # A genesis with modules is too large for the annotation that a client-side apply writes.
@@ -289,22 +327,29 @@ async def restore(
     )
     watch_command = kubectl.format_command(f"get aw {name} --watch")
     advice = missing_operator_warning(kubectl) or f"`{watch_command}` shows when it is ready"
-    message = f"{name} goes on from its bucket; {advice}"
+    message = f"{name} is being restored from its bucket; {advice}"
     return Answer({"world": name, "applied": applied.splitlines()}, lambda: print_line(message))
 
 
 @command(plugin)
 def logs(
     world: Name = None,
-    node: Annotated[str | None, typer.Option("--node", help="One pod alone, by its name.")] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on until Ctrl-C.")] = False,
-    previous: Annotated[bool, typer.Option("--previous", "-p", help="Of the run before, which crashed.")] = False,
-    tail: Annotated[int, typer.Option("--tail", min=-1, help="Lines of each node; -1 for all.")] = 20,
+    node: Annotated[str | None, typer.Option("--node", help="Print only the logs of this pod.")] = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream the logs until Ctrl-C.")] = False,
+    previous: Annotated[
+        bool,
+        typer.Option("--previous", "-p", help="Print the logs of the previous container, for example after a crash."),
+    ] = False,
+    tail: Annotated[int, typer.Option("--tail", min=-1, help="Number of recent lines per node. Use -1 for all.")] = 20,
     namespace: Namespace = "",
     context: Context = "",
     output: OutputOption = Output.table,
 ) -> None:
-    """Print the logs of all nodes of a World, with the pod name before each line."""
+    """Print the logs of all nodes of a World, with the pod name before each line.
+
+    Examples:
+        kubectl agentworld logs aurora --follow
+    """
     kubectl = Kubectl(namespace=namespace, context=context)
     name = str(kubectl.world(world)["metadata"]["name"])
     targets = [f"pod/{node}"] if node else [_node_selector(name), "--max-log-requests=1000"]

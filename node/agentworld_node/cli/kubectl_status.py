@@ -40,7 +40,7 @@ def build_world_state(
     nodes = [_validator_state(item, by_name.get(str(item["metadata"]["name"]))) for item in validators]
     voting = [node.node_id for node in nodes if node.phase == "Voting"]
     if operator_warning:
-        stale_note = ". All but what runs is shown as it was then" if status else ""
+        stale_note = ". Except for the state of the pods, this status may be out of date" if status else ""
         problems = {f"OperatorGone: {operator_warning}{stale_note}": None, **problems}
     party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
     ready = len(voting) if operator_warning else counts.get("ready") or 0
@@ -103,10 +103,10 @@ def _validator_state(validator: Mapping[str, Any], pod: Mapping[str, Any] | None
     message = unhealthy[0]["message"] if unhealthy else ""
     if phase in _PHASES_WITH_POD and (pod is None or not is_pod_running(pod)):
         phase = "Stopped"
-        message = "its pod does not run" if pod else "its pod is gone"
+        message = "the pod is not running" if pod else "the pod does not exist"
     elif phase == "Voting" and pod is not None and not has_pod_condition(pod, "Ready"):
         phase = "Starting"
-        message = message or "its pod is not ready"
+        message = message or "the pod is not ready"
     return NodeState(
         name=name,
         node_id=validator["spec"].get("validatorId") or name,

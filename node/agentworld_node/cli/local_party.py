@@ -55,7 +55,9 @@ class Party:
         card = build_card(self.world_files, self.topology, identities)
         if card is None:
             raise InvalidField(
-                "lacks a key", field=str(self.world_files.folder), remedy="`agentworld status` says which"
+                "is missing a key",
+                field=str(self.world_files.folder),
+                remedy="run `agentworld status` to see which key is missing",
             )
         return card
 
@@ -100,12 +102,15 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
     name = name or _machine_name()
     manifests = stored or [empty_world_manifest(name)]
     if stored and not _desired_state(stored).topology().party:
-        raise InvalidField("holds a world of its own", field=str(world_dir), remedy="give the party another name")
+        raise InvalidField(
+            "contains a world that is not shared", field=str(world_dir), remedy="choose another name for the party"
+        )
     if has_genesis and (new or addresses):
         remedy = (
-            f"go on with `agentworld up {world_arguments(world_dir)}`; its addresses are in {EDITABLE_MANIFESTS} there"
+            f"start it with `agentworld up {world_arguments(world_dir)}`. To change its addresses,"
+            f" edit {EDITABLE_MANIFESTS} in that directory"
         )
-        raise InvalidField("is a party of a world already", field=str(world_dir), remedy=remedy)
+        raise InvalidField("is already a party to a shared world", field=str(world_dir), remedy=remedy)
     if has_genesis:
         yield Party(world_files, _desired_state(stored))
         return
@@ -151,7 +156,7 @@ def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
         candidates = invited[:1]
     if len(candidates) > 1:
         names = ", ".join(world_files.folder.name for world_files in candidates)
-        raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")
+        raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"specify one of {names}")
     return candidates[0].folder if candidates else default_base_dir() / _machine_name()
 
 

@@ -49,7 +49,11 @@ def default_world_dir(reading: ManifestSet) -> Path:
         for item in reading.manifests
     )
     if len(names) != 1:
-        raise InvalidField("name the folder of the world", field="--data", remedy="or give manifests of one World")
+        raise InvalidField(
+            "is required because the manifests do not refer to exactly one World",
+            field="--data",
+            remedy="specify the world directory, or pass the manifests of a single World",
+        )
     return default_base_dir() / next(iter(names))
 
 
@@ -70,7 +74,10 @@ def world_dir_by_name(name: str, data: Path | None) -> Path:
     """
     if data is not None and str(data) != os.environ.get(DATA_VARIABLE):
         raise InvalidField(
-            "is said twice", field="WORLD", value=name, remedy="give the name, or the folder with --data"
+            "cannot be combined with --data",
+            field="WORLD",
+            value=name,
+            remedy="specify either the world's name or its directory",
         )
     return default_base_dir() / check_id(name, field="WORLD")
 
@@ -137,8 +144,12 @@ def only_running_world_dir(*, command: str = "down") -> Path:
     if len(candidates) == 1:
         return candidates[0]
     if not running:
-        raise NotAvailable("no world runs here", field="WORLD", remedy="`agentworld list` shows the worlds there are")
-    message = "several worlds run here" if candidates else "no world runs in the default place"
+        raise NotAvailable(
+            "no world is running on this machine", field="WORLD", remedy="run `agentworld list` to see all local worlds"
+        )
+    message = (
+        "several worlds are running on this machine" if candidates else "no world is running in the default location"
+    )
     commands = " or ".join(f"`agentworld {command} {world_arguments(world_dir)}`" for world_dir in running)
     raise NotAvailable(message, field="WORLD", remedy=f"use {commands}")
 
@@ -152,8 +163,8 @@ async def node_url(node_id: str) -> str:
             if node.node_id == node_id and node.url:
                 return node.url
             node_ids.append(node.node_id)
-    remedy = f"use one of {', '.join(node_ids)}" if node_ids else "name the address with --gateway"
-    raise NotFound("no such node runs on this machine", field="--node", value=node_id, remedy=remedy)
+    remedy = f"use one of {', '.join(node_ids)}" if node_ids else "specify the node's address with --gateway"
+    raise NotFound("no such node is running on this machine", field="--node", value=node_id, remedy=remedy)
 
 
 def world_dir_for_gateway(gateway: str) -> Path | None:
@@ -186,19 +197,19 @@ def explain_unreachable(error: AgentWorldError) -> None:
     for world in sorted(worlds, key=lambda world: not world.running):
         if port is not None and port == loopback_port(world.gateway):
             error.message = f"the world {world.name} is stopped"
-            error.remedy = f"start it: agentworld up {world_arguments(world.folder)}"
+            error.remedy = f"start it with `agentworld up {world_arguments(world.folder)}`"
             if world.running:
-                error.message = f"the world {world.name} runs, and its gateway does not answer yet"
-                error.remedy = "try again in some seconds; `agentworld status` shows why it may not"
+                error.message = f"the world {world.name} is running, but its gateway is not responding yet"
+                error.remedy = "try again in a few seconds, or run `agentworld status` to find the cause"
             return
         node = _node_dir_for_port(port, world) if port is not None and world.running else None
         if node is not None:
-            error.message = f"the node {node.name} of the world {world.name} does not answer"
-            error.remedy = f"`agentworld status` shows whether it runs; its log is {node / 'log'}"
+            error.message = f"node {node.name} of the world {world.name} is not responding"
+            error.remedy = f"run `agentworld status` to check whether it is running, and see its log at {node / 'log'}"
             return
-    running = [f"{world.name} runs at {world.gateway}" for world in worlds if world.running]
+    running = [f"{world.name} is running at {world.gateway}" for world in worlds if world.running]
     if running and port is not None:
-        error.remedy = f"{', '.join(running)}: give that with --gateway, or as AGENTWORLD_GATEWAY"
+        error.remedy = f"{', '.join(running)}. Pass the address with --gateway, or set AGENTWORLD_GATEWAY"
 
 
 def _node_dir_for_port(port: int, world: LocalWorld) -> Path | None:

@@ -125,8 +125,10 @@ def _find_manifest(file: Path) -> Path:
     )
     if manifest_file is None:
         expected = file.with_suffix(".json")
-        remedy = f"write {expected.name}, or name another file"
-        raise InvalidField(f"is required: there is no {expected.name} beside {file}", field="--manifest", remedy=remedy)
+        remedy = f"create {expected.name}, or specify another manifest file"
+        raise InvalidField(
+            f"is required because there is no {expected.name} next to {file}", field="--manifest", remedy=remedy
+        )
     return manifest_file
 
 

@@ -30,7 +30,7 @@ class StateFixture:
         values = parse(read_file(file, field=_FIELD), field=_FIELD) if file is not None and file.exists() else {}
         if not isinstance(values, dict):
             raise InvalidField(
-                "must be a map of values by keys such as agent/ada and row/town/players/ada", field=_FIELD
+                "must be a JSON object with state keys such as agent/ada and row/town/players/ada", field=_FIELD
             )
         self._values: dict[str, Value] = values
 
@@ -51,8 +51,8 @@ class StateFixture:
                 case [word, _, *_], _ if word in READABLE and word not in ("agent", "row"):
                     pass
                 case _:
-                    message = "is nothing that modules read, such as row/town/players/ada or an agent with a position"
-                    raise InvalidField(message, field=_FIELD, value=key)
+                    remedy = "use a key such as row/town/players/ada, or an agent key whose value has a position"
+                    raise InvalidField("has an entry that modules cannot read", field=_FIELD, value=key, remedy=remedy)
         for names, count in sizes.items():
             state[RowCount.key(*names).decode()] = RowCount(count).encode()
         return StateReader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
@@ -66,10 +66,10 @@ class StateFixture:
                 case {"ctx": {"module_id": str(module)}}:
                     changed = {f"row/{module}/{key}": row for key, row in rows.items()}
                 case _:
-                    raise InvalidField("must say in ctx whose rows these are, as module_id", field="--input")
+                    raise InvalidField("must set ctx.module_id to the module that owns the rows", field="--input")
             values = {key: value for key, value in {**self._values, **changed}.items() if value is not None}
             write_atomically(self._file, json.dumps(render(values), indent=2, ensure_ascii=False).encode() + b"\n")
         except MalformedEncoding as error:
-            raise InvalidField("is no map, so nobody knows whose rows these are", field="--input") from error
+            raise InvalidField("is not a map, so the module that owns the rows is unknown", field="--input") from error
         except OSError as error:
             raise InvalidField(f"cannot be written: {error.strerror}", field=_FIELD, value=self._file) from error

@@ -37,7 +37,7 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 ("height", document["head"]["height"]),
                 ("state root", document["head"]["state_root"]),
                 ("epoch", document["directory"]["epoch"]),
-                ("writer", f"{document['writer']['holder'] or '-'} (term {document['writer']['term']})"),
+                ("leader", f"{document['writer']['holder'] or '-'} (term {document['writer']['term']})"),
                 ("revocations", _summarize_revocations(node_status)),
                 ("signing key", document["signing"]["active_key_id"] or "-"),
                 ("sync", _describe_sync(node_status)),
@@ -64,7 +64,7 @@ def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tup
     It postpones the beat (the modules' periodic timer event), or sets an action aside, if the execution crashes or
     times out. The beat's row is omitted if ``world`` is given, because the world's problems already include it.
     """
-    rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
+    rows = [("beat", status.beat_problem if world is None else ""), ("postponed actions", status.action_problem)]
     return [(label, problem) for label, problem in rows if problem]
 
 
@@ -94,4 +94,4 @@ def describe_revocation_sync(reconciliation: Reconciliation) -> str:
         return "not compared by this node"
     out_of_sync = [item for item in reconciliation.members if item.state != "in_sync"]
     descriptions = [f"{item.node_id} {item.state} since {format_time(item.since_ms)}" for item in out_of_sync]
-    return ", ".join(descriptions) or "all agree"
+    return ", ".join(descriptions) or "all validators agree"

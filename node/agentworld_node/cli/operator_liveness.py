@@ -37,8 +37,8 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
     since = f"since {str(lease['renewTime'])[:19]}Z" if lease.get("renewTime") else "yet"
     context = f" --context {kubectl.context}" if kubectl.context else ""
     return (
-        f"no operator has worked in {kubectl.namespace_phrase} {since}; `{LIST_OPERATORS_COMMAND}{context}`"
-        " shows whether one runs, and watchNamespaces of its chart where it works"
+        f"no operator has been active in {kubectl.namespace_phrase} {since}. Run `{LIST_OPERATORS_COMMAND}{context}`"
+        " to check that the operator is running, and check that the Helm value watchNamespaces covers this namespace"
     )
 
 

@@ -33,27 +33,38 @@ Gateway = Annotated[
         "-g",
         envvar="AGENTWORLD_GATEWAY",
         metavar="URL",
-        help="Address of a gateway, or of several, with commas between.",
+        help="Gateway URL, or several URLs separated by commas.",
     ),
 ]
 Node = Annotated[
-    str | None, typer.Option("--node", help="A node by its id, in a world that runs on this machine; else --gateway.")
+    str | None, typer.Option("--node", help="ID of a node in a world on this machine. Default: use --gateway.")
 ]
 OutputOption = Annotated[
-    Output, typer.Option("--output", "-o", metavar="table|json", show_default=False, help="For people, or programs.")
+    Output,
+    typer.Option(
+        "--output",
+        "-o",
+        metavar="table|json",
+        show_default=False,
+        help="Output format: text for people, or JSON for scripts.",
+    ),
 ]
 AgentOption = Annotated[
     str | None,
-    typer.Option("--agent", "-a", help="The agent that acts; default: one named after the key. Registered when new."),
+    typer.Option(
+        "--agent",
+        "-a",
+        help="The agent to act as, which is registered if it is new. Default: an agent named after the key.",
+    ),
 ]
 Data = Annotated[
     Path | None,
     typer.Option(
         "--data",
         "-d",
-        metavar="FOLDER",
+        metavar="DIR",
         envvar=DATA_VARIABLE,
-        help="The folder of the world; default: ~/.local/share/agentworld/WORLD.",
+        help="The world's data directory. Default: ~/.local/share/agentworld/WORLD.",
     ),
 ]
 
@@ -62,18 +73,20 @@ KEY_OPTIONAL_HELP = "Not needed for a world that runs on this machine."
 Settings = Annotated[
     list[str] | None,
     typer.Option(
-        "--set", metavar="NAME=VALUE", help="A parameter of rules in Python, such as TAX=20. May be repeated."
+        "--set", metavar="NAME=VALUE", help="Set a parameter of Python rules, such as TAX=20. Can be repeated."
     ),
 ]
 
 # Options of the commands that read and verify a world.
 SourceArgument = Annotated[
     str | None,
-    typer.Argument(metavar="SOURCE", help="An address, a data folder or an archive; default: the node of --gateway."),
+    typer.Argument(
+        metavar="SOURCE", help="A node URL, a data directory or an archive. Default: the node at --gateway."
+    ),
 ]
 SourceOption = Annotated[
     str | None,
-    typer.Option("--source", "-s", help="A data folder or an archive to read instead of the node of --gateway."),
+    typer.Option("--source", "-s", help="A data directory or an archive to read instead of the node at --gateway."),
 ]
 
 
@@ -81,7 +94,7 @@ def _parse_genesis_hash(text: str | None) -> str | None:
     if text is None:
         return None
     if not is_hash(text := text.strip().lower()):
-        raise typer.BadParameter("must be a content id: 64 hex digits")
+        raise typer.BadParameter("must be a hash of 64 hex digits")
     return text
 
 
@@ -92,12 +105,12 @@ GenesisHash = Annotated[
         "--genesis",
         metavar="HASH",
         callback=_parse_genesis_hash,
-        help="Hash of the genesis you trust; without it the one there.",
+        help="Hash of the trusted genesis. Without it, the source's genesis is trusted.",
     ),
 ]
 
 
-Region = Annotated[str, typer.Option("--region", help="Region of the bucket, where its URL does not say it.")]
+Region = Annotated[str, typer.Option("--region", help="Region of the bucket, if its URL does not include it.")]
 
 
 GatewaysOption = Annotated[
@@ -107,10 +120,12 @@ GatewaysOption = Annotated[
         "-g",
         envvar="AGENTWORLD_GATEWAY",
         metavar="URL",
-        help="Address of a gateway, or of several, with commas between: when one is gone, the next is followed.",
+        help="Gateway URL, or several URLs separated by commas. If a gateway is unreachable, the next is used.",
     ),
 ]
-Share = Annotated[bool, typer.Option("--share", help="Invite others of this network, as `agentworld share` does.")]
+Share = Annotated[
+    bool, typer.Option("--share", help="Share the world on the local network, as `agentworld share` does.")
+]
 
 # Options of the commands that start a local world.
 MANIFEST_FILES = typer.Option(
@@ -118,28 +133,30 @@ MANIFEST_FILES = typer.Option(
     "--filename",
     "-f",
     metavar="FILE",
-    help="A manifest, a folder of them, or - for standard input; may be repeated.",
+    help="A manifest file, a directory of manifests, or - for standard input. Can be repeated.",
 )
 Port = Annotated[
     int | None,
     typer.Option(
         "--port", "-p", min=0, max=65535,
-        help="Port of the gateway; 0: any free one. Default: as before; at first the World's service port, 8080.",
+        help="Port of the gateway. Use 0 for any free port."
+        " Default: the previous port, or at first the World's service port (8080).",
     ),
 ]  # fmt: skip
-Detach = Annotated[bool, typer.Option("--detach", help="Run in the background; `agentworld down` ends it.")]
+Detach = Annotated[bool, typer.Option("--detach", help="Run in the background. Stop the world with `agentworld down`.")]
 # Options for shared worlds.
 Threshold = Annotated[
-    int | None, typer.Option("--threshold", min=1, help="How many parties must sign; default: more than half.")
+    int | None, typer.Option("--threshold", min=1, help="Number of parties that must sign. Default: a majority.")
 ]
-CardArgument = typer.Argument(metavar="CARD", help="The file of a card, or its text.")
+CardArgument = typer.Argument(metavar="CARD", help="A party's card, as a file or as text.")
 
 Addresses = Annotated[
     list[str] | None,
     typer.Option(
         "--address",
         metavar="HOST:PORT",
-        help="Where the others reach your validator, which listens on this port; once for each validator.",
+        help="Address at which other parties reach your validator, which listens on this port."
+        " Repeat for each validator.",
     ),
 ]
 
@@ -148,7 +165,8 @@ Bucket = Annotated[
     str | None,
     typer.Argument(
         metavar="BUCKET",
-        help="https://HOST/BUCKET/PREFIX/WORLD, or s3://BUCKET/PREFIX/WORLD; default: that of the World in -f.",
+        help="The bucket URL: `https://HOST/BUCKET/PREFIX/WORLD` or `s3://BUCKET/PREFIX/WORLD`. Default:"
+        " the bucket of the World in -f.",
     ),
 ]
 RestoreFiles = Annotated[
@@ -157,25 +175,35 @@ RestoreFiles = Annotated[
         "--file",
         "-f",
         metavar="FILE",
-        help="The Secret with the key of the bucket, and manifests to use in place of those in the bucket.",
+        help="The Secret with the bucket's credentials, and any manifests that replace the manifests in the bucket.",
     ),
 ]
 Identity = Annotated[
     Path | None,
-    typer.Option("--identity", "-i", metavar="FILE", help="The file of age that opens the keys in the bucket."),
+    typer.Option(
+        "--identity", "-i", metavar="FILE", help="The age identity file that decrypts the key backup in the bucket."
+    ),
 ]
 RestoreHeight = Annotated[
-    int | None, typer.Option("--height", min=1, help="Go back to this block; later ones are left out for good.")
+    int | None,
+    typer.Option(
+        "--height",
+        min=1,
+        help="Restore up to this block. Later blocks are permanently excluded from the restored world.",
+    ),
 ]
 KeysDir = Annotated[
     Path | None,
-    typer.Option("--keys", metavar="FOLDER", help="The folder `keys` of a copy, where the bucket has no keys."),
+    typer.Option(
+        "--keys", metavar="DIR", help="A copy of the world's `keys` directory, if the bucket has no key backup."
+    ),
 ]
 NewKeys = Annotated[
     bool,
     typer.Option(
         "--new-keys",
-        help="Give the validators new keys, where the old ones are lost for good. Holders of governance keys sign.",
+        help="Generate new validator keys if the old keys are permanently lost."
+        " The governance key holders must sign the change.",
     ),
 ]
 
@@ -187,6 +215,9 @@ GovernanceKey = Annotated[
 NodeKey = Annotated[
     Path | None,
     typer.Option(
-        "--key", "-k", help="A signing key of the node; not needed on its own machine, nor in its pod.", metavar="FILE"
+        "--key",
+        "-k",
+        help="The node's signing key file. Not needed on the node's own machine or in its pod.",
+        metavar="FILE",
     ),
 ]

@@ -83,7 +83,7 @@ def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
     else:
         _print_changes([*_directory_rows(None, document.directory), *_genesis_rows(document)])
         signers = [draft.names.get(key_id) or draft.name_of(key_id) for key_id in draft.signer_key_ids]
-        _print(f"Being listed does not mean having agreed. Valid signatures so far: {', '.join(signers) or 'none'}.")
+        _print(f"A listed party has not necessarily agreed. Valid signatures so far: {', '.join(signers) or 'none'}.")
         print_risks(document.directory)
     if sys.stdin.isatty() and not typer.confirm("Sign it?"):
         raise typer.Exit(FAILED)
@@ -95,7 +95,7 @@ def print_risks(directory: Directory) -> None:
     Examples are a party whose absence would halt the world, and an address that other members cannot dial.
     """
     for risk in (*risk_warnings(directory), *address_scope_warnings(directory)):
-        _print(f"warning: then {risk}")
+        _print(f"warning: if this takes effect, {risk}")
 
 
 def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
@@ -103,7 +103,7 @@ def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
     content = []
     if (state := embedded_state(genesis)) is not None:
         origin = f"{state.world_id} at height {state.height}"
-        content.append(("state", f"root {state.state_root}, said to be that of {origin} (unverified)"))
+        content.append(("state", f"root {state.state_root}, claimed to be the state of {origin} (unverified)"))
     for module in split_modules(genesis.modules)[0]:
         manifest = manifest_of(module, "module")
         description = f"version {value_text(manifest['version'])}, code hash {content_id(module.code)}"
@@ -114,7 +114,7 @@ def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
 def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | None) -> None:
     """Print the effect of a revocation and the owner of the key, or warn that the owner cannot be verified."""
     key_id = revocation.key_id
-    _print("From then on no node takes anything that this key signs. It cannot be undone.")
+    _print("Once the key is revoked, all nodes reject anything that it signs. A revocation cannot be undone.")
     if own is not None and key_id in trusted_key_ids(own):
         purpose = "a governance key" if any(key.key_id == key_id for key in own.governance) else "a validator key"
         owner, claimed = draft.names.get(key_id), draft.claimed_names.get(key_id)
@@ -128,9 +128,9 @@ def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | 
     if own is not None:
         cause = f"has epoch {own.epoch} of the membership directory, which does not list the key"
     _print(f"warning: this machine cannot verify whose key this is: it {cause}.")
-    _print("Look the key ID up with `agentworld keys list` at a node that you trust.")
+    _print("Look up the key ID by running `agentworld keys list` against a node that you trust.")
     if draft.current is not None and key_id not in trusted_key_ids(draft.current):
-        _print("The world trusts no key with this id, according to the file (unverified).")
+        _print("According to the file (unverified), the world has no trusted key with this ID.")
 
 
 def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
@@ -160,7 +160,7 @@ def _genesis_rows(genesis: Genesis) -> list[list[str | None]]:
 
 def _print_changes(rows: list[list[str | None]]) -> None:
     escaped = [[cell and printable(cell) for cell in row] for row in rows]
-    print_rows(["What", "Now", "Then"], escaped, empty="it changes nothing")
+    print_rows(["Property", "Current", "Proposed"], escaped, empty="the document changes nothing")
 
 
 def _print(line: str) -> None:

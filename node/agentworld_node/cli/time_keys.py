@@ -17,15 +17,19 @@ from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.time_control import SPEEDS
 
-KEYS_HELP = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
+KEYS_HELP = "keys: space to pause or resume, s to step, + to speed up, - to slow down"
 
 
 def supervisor_client(gateway: str) -> ControlClient:
     """Return a client for the supervisor of the local world behind ``gateway``, or raise InvalidField."""
     world_dir = world_dir_for_gateway(gateway)
     if world_dir is None:
-        message = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
-        raise InvalidField(message, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
+        message = (
+            "time control is available only for worlds started on this machine with `agentworld up` or `agentworld dev`"
+        )
+        raise InvalidField(
+            message, field="--gateway", value=gateway, remedy="run `agentworld list` to see the local worlds"
+        )
     return ControlClient(running_supervisor(world_dir))
 
 
@@ -37,10 +41,13 @@ def describe_time(time_state: Mapping[str, Any]) -> str:
         speed_note = f"; it will run {speed_text}" if speed_text else ""
         return f"the world is paused{beat_text}{speed_note}"
     if time_state.get("beat_postponed"):
-        return "actions are committed, but time stands still because the beat is postponed; see agentworld status"
+        return (
+            "actions are being committed, but time is not advancing because the beat is postponed;"
+            " run `agentworld status` for details"
+        )
     if speed_text and time_state["beat"] is None:
-        return f"the world runs; beats would come {speed_text}, but no rule listens to them"
-    return f"the world runs {speed_text or 'at its usual speed'}"
+        return f"the world is running; beats are set to run {speed_text}, but no rule subscribes to them"
+    return f"the world is running {speed_text or 'at normal speed'}"
 
 
 async def handle_time_keys(gateway: str, *, world_outlives: bool) -> None:
@@ -66,7 +73,7 @@ async def handle_time_keys(gateway: str, *, world_outlives: bool) -> None:
         finally:
             if world_outlives and time_state.get("paused"):
                 console.print(
-                    f"you have paused the world; it runs again with: {format_command('time', 'run', gateway=gateway)}"
+                    f"the world is still paused; to resume it, run: {format_command('time', 'run', gateway=gateway)}"
                 )
 
 

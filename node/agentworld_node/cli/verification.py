@@ -18,23 +18,29 @@ def new_sandbox() -> Sandbox:
 def print_verification_report(report: VerificationReport, *, pinned: bool) -> None:
     """Print the summary of a successful verification. ``pinned`` is true if the user gave the genesis hash."""
     replay = report.replayed
-    checks = "hashes, links, signatures, certificates" + (", every batch executed again" if replay else "")
+    checks = "hashes, links, signatures, certificates" + (", every batch replayed" if replay else "")
     print_pairs(
         "Verified and replayed" if replay else "Verified",
         [
             ("world", report.world_id),
-            ("genesis", report.genesis_hash + ("" if pinned else "  (as it is there; pin it: --genesis-hash)")),
+            (
+                "genesis",
+                report.genesis_hash + ("" if pinned else "  (taken from the source; pin it with --genesis-hash)"),
+            ),
             ("governance keys", ", ".join(report.governance_keys)),
             ("heights", f"{report.from_height} to {report.height}"),
             ("checked", checks),
             ("actions", report.actions),
             ("directory epoch", report.epoch),
             *(
-                ("new validators", f"from height {height} on, brought in by governance alone")
+                ("new validators", f"from height {height}, authorized by governance signatures only")
                 for height in report.renewals
             ),
-            ("signed by", ", ".join(report.signers) or "no validator: no block was checked"),
-            ("state root", report.state_root + ("" if replay else "  (as the quorum signed it; --replay proves it)")),
+            ("signed by", ", ".join(report.signers) or "none (no blocks were checked)"),
+            (
+                "state root",
+                report.state_root + ("" if replay else "  (signed by a quorum; use --replay to recompute it)"),
+            ),
             ("blocks", f"{report.fetched_blocks} read, {report.stored_blocks} from the store"),
         ],
     )

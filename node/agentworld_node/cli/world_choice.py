@@ -36,15 +36,15 @@ from agentworld_node.supervisor.world_dir import WorldDir
 DEFAULT_NAME = "aurora"
 MANIFEST_FILE = "world.yaml"
 TEMPLATE = """\
-# A world of one validator. `agentworld up` in this folder runs it; `agentworld apply` changes it while it runs.
-# `kubectl apply -f world.yaml` runs the same on Kubernetes.
+# A world with one validator. Run `agentworld up` in this directory to start it, and `agentworld apply` to update it.
+# To run the same world on Kubernetes, use `kubectl apply -f world.yaml`.
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata: {{name: {name}}}
 spec:
-  validators: {{replicas: 1}}  # with 4, one may fail or lie, and the world goes on
+  validators: {{replicas: 1}}  # with 4 replicas, the world tolerates one failed or malicious validator
 ---
-# The key that the validator signs with.
+# The validator's signing key.
 apiVersion: agentworld.dev/v1alpha1
 kind: MembershipKey
 metadata: {{name: {name}-0-signing}}
@@ -52,7 +52,7 @@ spec:
   world: {name}
   purpose: Validator
   validator: {name}-0
-  generation: 1  # edit it to 2 and apply again to replace the key by a new one
+  generation: 1  # to rotate the key, change this to 2 and apply again
 """
 
 
@@ -93,7 +93,7 @@ def choose_world(name: str | None, files: Sequence[Path], data: Path | None) -> 
         worlds = [world for world in local_worlds() if world.folder.parent == default_base_dir()]
         if len(worlds) > 1:
             commands = " or ".join(f"`agentworld up {world_arguments(world.folder)}`" for world in worlds)
-            raise InvalidField("there are several worlds", field="WORLD", remedy=f"name one: {commands}")
+            raise InvalidField("there are several local worlds", field="WORLD", remedy=f"specify one: {commands}")
         data = worlds[0].folder if worlds else default_base_dir() / DEFAULT_NAME
     if local_world(data) is not None:
         return WorldChoice(data)
@@ -135,11 +135,11 @@ def check_project(choice: WorldChoice, *, ask: bool) -> None:
     if not other:
         return
     errors.print(
-        f"The world {choice.folder.name} is run from {other}: its past and its keys are of there.\n"
-        "For a world of its own, change the name in the manifest, or name a folder with --data.",
+        f"The world {choice.folder.name} was last run from {other}. Its history and keys belong to that project.\n"
+        "To create a separate world, change the name in the manifest, or specify a directory with --data.",
         markup=False,
     )
-    if ask and sys.stdin.isatty() and not typer.confirm("Go on with that world, with the manifests given here?"):
+    if ask and sys.stdin.isatty() and not typer.confirm("Continue and apply these manifests to the existing world?"):
         raise typer.Exit(1)
 
 
@@ -153,15 +153,20 @@ def store_secrets(choice: WorldChoice) -> list[str]:
 def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:
     """Select an existing world by its name."""
     if Path(name).is_file():
-        remedy = f"agentworld up -f {shlex.quote(name)}"
-        raise InvalidField("is a file, and not the name of a world", field="WORLD", value=name, remedy=remedy)
+        remedy = f"use `agentworld up -f {shlex.quote(name)}`"
+        raise InvalidField("is a file, not a world name", field="WORLD", value=name, remedy=remedy)
     world_dir = world_dir_by_name(name, data)
     if files:
-        raise InvalidField("the manifests name the world", field="WORLD", value=name, remedy="leave it out, or -f")
+        raise InvalidField(
+            "cannot be combined with -f, because the manifests already name the world",
+            field="WORLD",
+            value=name,
+            remedy="omit either the name or -f",
+        )
     if local_world(world_dir) is None:
         names = ", ".join(world.name for world in local_worlds() if world.folder.parent == default_base_dir()) or "none"
-        remedy = f"there are: {names}; `agentworld init {name}` writes the manifests of a new one"
-        raise NotFound("there is no world of this name", field="WORLD", value=name, remedy=remedy)
+        remedy = f"existing worlds: {names}. Run `agentworld init {name}` to create the manifests for a new world"
+        raise NotFound("there is no local world with this name", field="WORLD", value=name, remedy=remedy)
     return WorldChoice(world_dir)
 
 
@@ -183,8 +188,8 @@ def _refuse_node_data(directory: Path) -> None:
     """
     if (directory / "world.sqlite").exists() or (directory / "log").is_dir():
         raise InvalidField(
-            "holds the blocks of a world, and not the keys that could add one",
+            "is a node's data directory: it contains blocks, but not the keys that are needed to run the world",
             field="--data",
             value=directory,
-            remedy=f"look at it: `agentworld verify {world_arguments(directory).removeprefix('--data ')}`",
+            remedy=f"to check its blocks, run `agentworld verify {world_arguments(directory).removeprefix('--data ')}`",
         )

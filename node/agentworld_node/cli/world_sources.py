@@ -38,6 +38,6 @@ def _open_path(path: Path) -> ArchiveSource | DataDirSource:
     if path.is_file():
         return ArchiveSource(path)
     if not path.is_dir():
-        remedy = "give a node's address, a data folder or an archive"
-        raise NotFound("there is no such folder or file", field="source", value=path, remedy=remedy)
+        remedy = "specify a node's address, a data directory or an archive"
+        raise NotFound("no such file or directory", field="source", value=path, remedy=remedy)
     return DataDirSource(path)

@@ -118,9 +118,9 @@ def headline(state: WorldState) -> str:
     """Summarize a world in one line: height, sequencer, validators, epoch and state root."""
     parts = [
         f"height {state.height}",
-        f"party of {state.world_id}" if state.party else f"writer {state.writer or '-'} (term {state.term})",
+        f"party of {state.world_id}" if state.party else f"leader {state.writer or '-'} (term {state.term})",
         f"validators {state.voting}/{state.members}",
-        f"epoch {state.epoch}" + (f" ({state.pending_epoch} on its way)" if state.pending_epoch else ""),
+        f"epoch {state.epoch}" + (f" ({state.pending_epoch} pending)" if state.pending_epoch else ""),
         f"state root {state.state_root or '-'}",
     ]
     return ", ".join(parts)
@@ -137,7 +137,7 @@ def world_table(state: WorldState) -> Group:
             node.height,
             node.lag,
             node.epoch or None,
-            "writer" if node.node_id == state.writer and not state.party else "",
+            "leader" if node.node_id == state.writer and not state.party else "",
             node.restarts,
             node.message,
         )
@@ -149,7 +149,7 @@ def world_table(state: WorldState) -> Group:
         for item in state.others
     ]
     if others:
-        tables.append(rows_text(["Run by others", "Phase", "Height", "Votes", "Address"], others))
+        tables.append(rows_text(["Other parties' nodes", "Phase", "Height", "Weight", "Address"], others))
     return Group(title, *tables)
 
 
@@ -159,7 +159,7 @@ def print_world(state: WorldState) -> None:
     if state.progress and not state.stalled:  # A stall is reported in the notes instead, with its reason.
         console.print(f"[green]progress[/] {escape(state.progress)}")
     if state.keys:
-        console.print(rows_text(["Key", "Signs for", "Generation", "Key id", "State", ""], key_rows(state)))
+        console.print(rows_text(["Key", "Signs for", "Generation", "Key ID", "State", ""], key_rows(state)))
     if state.revocations:
         rows = [
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations
@@ -168,7 +168,7 @@ def print_world(state: WorldState) -> None:
     if bucket_height := state.storage.bucket_height:
         console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}")
     if command := observe_command(state):
-        console.print(f"observe it: {command}", markup=False)
+        console.print(f"to observe: {command}", markup=False)
     print_links(state.shared, qr_code=False)
     for problem in state.problems:
         console.print(f"[red]problem[/] {escape(problem)}")
@@ -180,7 +180,7 @@ def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the play link and usage hints."""
     if not links:
         return
-    names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
+    names = {"play": "to play", "look": "to watch", "fingerprint": "SHA-256", "to": "proxy to"}
     print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
     if qr_code:
         import segno
@@ -193,7 +193,12 @@ def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
             line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
             console.print(line, style="bright_white on black", no_wrap=True)
     if qr_code and "fingerprint" in links:
-        console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")
+        console.print(
+            (
+                "Browsers show a one-time warning because the certificate is self-signed."
+                " Its SHA-256 fingerprint is shown above."
+            )
+        )
         _print_addresses(urlsplit(links["play"]).hostname)
 
 
@@ -204,7 +209,7 @@ def _print_addresses(host: str | None) -> None:
         if interface.address == host:
             console.print(f"The links use {host}, the address of {interface}.")
     if others := [interface for interface in all_interfaces if interface.address != host]:
-        console.print("If your guests are in another network of this machine:")
+        console.print("If your guests are on another network that this machine is connected to, run:")
         for interface in others:
             console.print(f"  agentworld share --at {interface.address}  # {interface}")
 

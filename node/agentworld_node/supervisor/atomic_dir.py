@@ -21,20 +21,20 @@ def create_dir_atomically(folder: Path, *, keep: str = "") -> Iterator[Path]:
     """
     target = folder.absolute()
     # Without this, an OSError would be mistaken for an error of the bucket.
-    with typed_errors("looking into the folder of the world", target):
+    with typed_errors("reading the world directory", target):
         is_used = target.exists() and (not target.is_dir() or any(target.iterdir()))
     if is_used:
-        remedy = "name a new folder with --data, or move away what is there"
+        remedy = "specify a new directory with --data, or move the existing files elsewhere"
         raise InvalidField("is not empty", field="--data", value=target, remedy=remedy)
     temporary = target.with_name(f".{target.name}.new")
-    with typed_errors("making the folder of the world", temporary):
+    with typed_errors("creating the world directory", temporary):
         temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
-        lock = take_lock(LOCAL_FILES.lock, temporary / "lock", activity="makes a world in this folder")
+        lock = take_lock(LOCAL_FILES.lock, temporary / "lock", activity="is creating a world in this directory")
     try:
-        with typed_errors("removing what was left of a world that was not finished", temporary):
+        with typed_errors("cleaning up a partially created world", temporary):
             _clear(temporary, keep)
         yield temporary
-        with typed_errors("putting the world in place", target):
+        with typed_errors("moving the new world directory into place", target):
             sync_tree(temporary)
             LOCAL_FILES.rename(temporary, target)
             LOCAL_FILES.sync_dir(target.parent)

@@ -41,13 +41,22 @@ class LocalBackend:
         """
         node_id = self._node_ids.get(key.spec.validator, "")
         if node_id and self._world_dir.recover_keys(key.name, node_id, [entry.key_id for entry in trusted]):
-            log.warning("the keys of %s were gone, and come back from the folder of %s", key.name, node_id)
+            log.warning(
+                "the keys of %s were missing and have been recovered from the key directory of node %s",
+                key.name,
+                node_id,
+            )
             return
         lost_path = self._world_dir.lost_key_path(key.name, trusted[0].generation)
-        remedy = "put a copy of it back. Until then the world goes on, and its members and keys stay"
+        remedy = (
+            "restore it from a backup copy. Until then, the world keeps running, but its members and keys cannot change"
+        )
         if node_id:
-            remedy = f"put a copy of it back. {node_id} gets another key if enough others can vote"
-        raise InvalidField(f"{lost_path} is gone", remedy=remedy)
+            remedy = (
+                "restore it from a backup copy. Otherwise,"
+                f" {node_id} gets a new key if enough other validators can vote"
+            )
+        raise InvalidField(f"{lost_path} is missing", remedy=remedy)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
         """Create the key of one generation of a MembershipKey. Each key rotation adds a generation.

@@ -69,7 +69,7 @@ class ControlClient:
             ):
                 document = await response.json()
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise NotAvailable(f"the supervisor at {self._record.url} does not answer: {error}") from error
+            raise NotAvailable(f"the supervisor at {self._record.url} is not responding: {error}") from error
         if "error" in document:
             raise _parse_error(document["error"])
         return dict(document)

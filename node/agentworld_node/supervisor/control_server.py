@@ -90,7 +90,7 @@ class ControlServer:
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
         has_token = hmac.compare_digest(token.encode(errors="surrogateescape"), self.token.encode())
         if not has_token and not self._is_page_request(request):
-            raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
+            raise Unauthorized("the token is missing or invalid", remedy="use the token in supervisor.json")
         return await handler(request)
 
     def _is_page_request(self, request: web.Request) -> bool:
@@ -114,7 +114,8 @@ class ControlServer:
         body = parse_json_body(await request.read())
         if body and self._supervisor.state.party:
             raise InvalidField(
-                "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
+                "time control is not available in a shared world",
+                remedy="run `agentworld fork` to create a copy that you control",
             )
         return web.json_response(await self._supervisor.time.change(body, self._supervisor.state.gateway))
 
@@ -133,12 +134,18 @@ class ControlServer:
             {name: type(item) for name, item in vars(ShareRequest()).items()},
         )
         if not isinstance(body, dict) or any(type(item) is not field_types.get(name) for name, item in body.items()):
-            raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
+            raise InvalidField(
+                (
+                    "must be an object with only the string fields 'at' and 'public' and the boolean fields 'renew'"
+                    " and 'off'"
+                ),
+                field="body",
+            )
         await self._supervisor.share(ShareRequest(**body))
         return web.json_response(self._supervisor.state.shared)
 
     async def _handle_stop(self, _request: web.Request) -> web.Response:
-        log.info("asked to stop")
+        log.info("the supervisor received a stop request")
         self._supervisor.stop()
         return web.json_response({"status": "stopping"}, status=202)
 
@@ -149,7 +156,7 @@ def _parse_apply_request(body: object) -> tuple[list[tuple[str, object]], bool]:
         raise InvalidField("must be an object", field="body", value=body)
     for name in body:
         if name not in ("documents", "dry_run"):
-            raise InvalidField("is not a field", field=name, remedy="use documents and dry_run")
+            raise InvalidField("is not a known field", field=name, remedy="use documents and dry_run")
     documents, dry_run = body.get("documents"), body.get("dry_run", False)
     if not isinstance(documents, list):
         raise InvalidField("must be a list", field="documents", value=documents)
@@ -157,5 +164,7 @@ def _parse_apply_request(body: object) -> tuple[list[tuple[str, object]], bool]:
         raise InvalidField("must be true or false", field="dry_run", value=dry_run)
     for index, item in enumerate(documents):
         if not isinstance(item, dict) or set(item) != {"source", "manifest"} or not isinstance(item["source"], str):
-            raise InvalidField("must be an object of source and manifest", field=f"documents[{index}]", value=item)
+            raise InvalidField(
+                "must be an object with the fields 'source' and 'manifest'", field=f"documents[{index}]", value=item
+            )
     return [(item["source"], item["manifest"]) for item in documents], dry_run

@@ -171,9 +171,12 @@ def _check_revoked(before: DesiredState | None, items: Iterable[LoadedManifest])
             revoked |= {entry.key_id for entry in item.resource.spec.revoked}
         if len(revoked) > max(MAX_REVOKED, len(already_revoked)):
             error = InvalidField(
-                f"would revoke more than {MAX_REVOKED} keys in all, and no directory holds more",
+                f"would revoke more than {MAX_REVOKED} keys in total, which is the limit of the membership directory",
                 field="spec.revoked",
-                remedy=f"{max(0, MAX_REVOKED - len(already_revoked))} are left; name only keys that this world has had",
+                remedy=(
+                    f"{max(0, MAX_REVOKED - len(already_revoked))} more can be revoked."
+                    " List only keys that this world has used"
+                ),
             )
             return [Complaint(item.source, str(item), error)]
     return []
@@ -183,25 +186,27 @@ def _check_worlds(items: list[LoadedManifest]) -> list[Complaint]:
     """Return complaints unless there is exactly one World and all other resources refer to it."""
     worlds = [item for item in items if isinstance(item.resource, World)]
     if not worlds:
-        missing = InvalidField("there is no World among the manifests", remedy="give one; `agentworld init` writes one")
+        missing = InvalidField(
+            "the manifests do not contain a World", remedy="add a World, or create one with `agentworld init`"
+        )
         return [Complaint("", "", missing)]
     complaints = []
     for extra in worlds[1:]:
         second_world = InvalidField(
-            f"one supervisor runs one World, and this one runs {worlds[0].resource.name}",
+            f"a supervisor can run only one World, and this supervisor runs {worlds[0].resource.name}",
             field="metadata.name",
             value=extra.resource.name,
-            remedy="run another `agentworld up` for it, with a --data folder and a --port of its own",
+            remedy="start the other World with a separate `agentworld up`, using a different --data and --port",
         )
         complaints.append(Complaint(extra.source, str(extra), second_world))
     name = worlds[0].resource.name
     for item in items:
         if not isinstance(item.resource, World) and item.resource.spec.world != name:
             stray = InvalidField(
-                "names a World that does not run here",
+                "refers to a World that this supervisor does not run",
                 field="spec.world",
                 value=item.resource.spec.world,
-                remedy=f"use {name}, or apply it where that World runs",
+                remedy=f"use {name}, or apply the manifest to the supervisor of that World",
             )
             complaints.append(Complaint(item.source, str(item), stray))
     return complaints
@@ -225,10 +230,13 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
         if signing_key != node.key:
             source = next((item.source for item in declared.items if item.identity == ("MembershipKey", node.key)), "")
             error = InvalidField(
-                f"Validator {node.name} has signed with the keys of MembershipKey {signing_key} from the start",
+                (
+                    f"Validator {node.name} already signs with MembershipKey {signing_key} and cannot switch to"
+                    " another MembershipKey"
+                ),
                 field="metadata.name",
                 value=node.key,
-                remedy=f"name the MembershipKey {signing_key}, and raise its generation to rotate",
+                remedy=f"keep the name {signing_key}. To rotate the key, increment spec.generation",
             )
             complaints.append(Complaint(source, f"MembershipKey {node.key}", error))
     return complaints
@@ -253,10 +261,10 @@ def _check_leaving(before: DesiredState | None, after: DesiredState, directory: 
         return []
     world = next(item for item in after.items if isinstance(item.resource, World))
     error = InvalidField(
-        f"{', '.join(leaving)} may not leave: {reason}",
+        f"cannot remove {', '.join(leaving)}: {reason}",
         field="spec.validators.replicas",
         value=after.world.spec.validators.replicas,
-        remedy=f'the annotation {FORCE_REMOVE}: "true" of the World forces it',
+        remedy=f'to force the removal, set the annotation {FORCE_REMOVE}: "true" on the World',
     )
     return [Complaint(world.source, str(world), error)]
 
@@ -295,8 +303,8 @@ _KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
 }
 # The local equivalent of some of these fields, which is appended to their warning.
 _LOCAL_EQUIVALENTS = {
-    "spec.identity.secretRef": ": the identity is the node's identity.pem",
-    "spec.secretRef": ": the key is the file g<generation>.pem of the key's folder",
+    "spec.identity.secretRef": "; the identity is read from the node's identity.pem",
+    "spec.secretRef": "; the key is read from g<generation>.pem in its key directory",
 }
 
 
@@ -304,7 +312,7 @@ def unsupported_fields(resource: Resource) -> list[str]:
     """Return a warning for each field of a resource that is set but only has an effect on Kubernetes."""
     subject = f"{type(resource).__name__} {resource.name}"
     return [
-        f"{subject}: {path} has no meaning on one machine{_LOCAL_EQUIVALENTS.get(path, '')}"
+        f"{subject}: {path} has no effect outside Kubernetes{_LOCAL_EQUIVALENTS.get(path, '')}"
         for path in _kubernetes_only_paths(resource)
     ]
 

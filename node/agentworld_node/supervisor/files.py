@@ -56,10 +56,10 @@ def check_link_support(folder: Path) -> None:
         if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
             raise
         raise InvalidField(
-            "is on a disk that has no links, which a world is kept with",
+            "is on a file system that does not support hard links and symbolic links, which a world requires",
             field="--data",
             value=folder,
-            remedy="name a folder on a disk of Linux, such as ext4, xfs or btrfs",
+            remedy="use a directory on a Linux file system such as ext4, xfs or btrfs",
         ) from error
     finally:
         for path in (probe, *links):

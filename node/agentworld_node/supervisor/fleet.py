@@ -95,10 +95,10 @@ class Fleet:
         """Raise InvalidField if the port for clients is in use by another program."""
         if not is_free(self._entry_port):
             raise InvalidField(
-                "is taken by another program",
+                "is already in use by another program",
                 field="--port",
                 value=self._entry_port,
-                remedy="stop that program, or choose another port; 0 takes any free one",
+                remedy="stop that program, or choose another port (0 selects any free port)",
             )
 
     def configure(self, topology: Topology, nodes: Iterable[NodePlan], directory: Directory | None = None) -> None:

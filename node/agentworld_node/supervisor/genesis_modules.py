@@ -84,4 +84,4 @@ def _read_source_dir(folder: Path, key: str = "") -> ArtifactSource:
                 files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error
-    return ArtifactSource(f"folder {folder}", files)
+    return ArtifactSource(f"directory {folder}", files)

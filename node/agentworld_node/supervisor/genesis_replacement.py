@@ -26,9 +26,9 @@ def set_aside_genesis_data(data_dirs: Sequence[Path], backup_dir: Path) -> None:
         with read_world(data_dir) as world:
             if world.tip() is not None:
                 raise InvalidField(
-                    "has committed blocks under its genesis, which it would lose",
+                    "contains committed blocks, which would be lost if the genesis were replaced",
                     field=str(data_dir),
-                    remedy="keep this genesis, and send the other parties the output of `agentworld invite`",
+                    remedy="keep the current genesis, and send the other parties the output of `agentworld invite`",
                 )
     try:
         for data_dir in data_dirs:
@@ -38,4 +38,4 @@ def set_aside_genesis_data(data_dirs: Sequence[Path], backup_dir: Path) -> None:
                 if (data_dir / name).exists():
                     shutil.move(data_dir / name, target_dir / name)
     except OSError as error:
-        raise system_refused(error, "the files of the old genesis cannot be moved", path=backup_dir) from error
+        raise system_refused(error, "failed to move the files of the previous genesis", path=backup_dir) from error

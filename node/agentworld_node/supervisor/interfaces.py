@@ -65,12 +65,12 @@ def list_interfaces() -> list[Interface]:
 
 def default_address() -> str:
     """Return the IPv4 address at which a world is shared by default. Raise NotAvailable if none can be detected."""
-    remedy = "agentworld share --at ADDRESS"
+    remedy = "specify an address with `agentworld share --at ADDRESS`"
     if sys.platform != "linux":
-        raise NotAvailable("the address of this machine is detected only on Linux", remedy=remedy)
+        raise NotAvailable("this machine's address can be detected automatically only on Linux", remedy=remedy)
     if interfaces := list_interfaces():
         return interfaces[0].address
-    raise NotAvailable("this machine is in no network", remedy=f"connect it, or: {remedy}")
+    raise NotAvailable("this machine is not connected to a network", remedy=f"connect it, or {remedy}")
 
 
 def _read_interface(name: str) -> Interface | None:

@@ -77,15 +77,17 @@ class SupervisorLock:
                 owner = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
                 os.close(descriptor)
                 raise AlreadyRuns(
-                    f"a supervisor (process {owner or 'unknown'}) runs the world of this folder already",
+                    f"a supervisor (process {owner or 'unknown'}) is already running the world in this directory",
                     field="--data",
                     value=self._folder,
-                    remedy="change the world with `agentworld apply`, or stop it with `agentworld down`",
+                    remedy="update the world with `agentworld apply`, or stop it with `agentworld down`",
                 )
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         except OSError as error:
-            raise system_refused(error, "the lock of the supervisor", path=self._folder / LOCK_FILE) from error
+            raise system_refused(
+                error, "failed to acquire the supervisor's lock", path=self._folder / LOCK_FILE
+            ) from error
         self._descriptor = descriptor
 
     def check(self, marker: Path) -> None:
@@ -101,10 +103,13 @@ class SupervisorLock:
             self.acquire()
             return
         raise WorldDirDeleted(
-            "was deleted, moved or replaced while its world ran, so the world has been stopped",
+            "was deleted, moved or replaced while the world was running, so the world has been stopped",
             field="--data",
             value=self._folder,
-            remedy="`agentworld up -f FILE` begins a new world in its place; stop a world before you move it",
+            remedy=(
+                "run `agentworld up -f FILE` to create a new world in its place."
+                " Always stop a world before you move its directory"
+            ),
         )
 
     def is_held(self) -> bool:
@@ -214,16 +219,21 @@ def running_supervisor(folder: Path) -> SupervisorRecord:
     if record is not None:
         return record
     if is_running(folder):
-        raise NotAvailable("the supervisor is still starting", field="--data", value=folder, remedy="try again")
+        raise NotAvailable(
+            "the supervisor is still starting", field="--data", value=folder, remedy="try again in a few seconds"
+        )
     if not folder.exists():
         raise NotAvailable(
-            "there is no such folder, and no world runs in it; one whose folder is deleted stops by itself",
+            (
+                "the directory does not exist, so no world is running in it (a world stops automatically if its"
+                " directory is deleted)"
+            ),
             field="--data",
             value=folder,
-            remedy="start one with `agentworld up`",
+            remedy="start a world with `agentworld up`",
         )
     raise NotAvailable(
-        "no supervisor runs the world of this folder",
+        "the world in this directory is not running",
         field="--data",
         value=folder,
         remedy=f"start it with `agentworld up --data {shlex.quote(str(folder))}`",

@@ -116,8 +116,8 @@ def read_manifests(paths: Iterable[Path]) -> ManifestSet:
     complaints: list[Complaint] = []
     documents = _all_documents(paths, complaints)
     if not documents and not complaints:
-        remedy = "give a YAML file with a World; `agentworld init` writes one"
-        error = InvalidField("holds no manifest", remedy=remedy)
+        remedy = "pass a YAML file that contains a World, or create one with `agentworld init`"
+        error = InvalidField("contains no manifests", remedy=remedy)
         raise RefusedManifests([Complaint(", ".join(map(source_name, paths)), "", error)])
     manifest_set = parse_documents(documents, complaints)
     complaints += [
@@ -162,8 +162,8 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
             foreign.append((source, document))
             continue
         if isinstance(document, dict) and document and not document.keys() & {"apiVersion", "metadata", "spec"}:
-            remedy = "name the files of the world alone with -f, or put the others into a folder of their own"
-            all_complaints.append(Complaint(source, "", InvalidField("is no manifest", remedy=remedy)))
+            remedy = "pass only the world's manifests with -f, or move unrelated files to another directory"
+            all_complaints.append(Complaint(source, "", InvalidField("is not a manifest", remedy=remedy)))
             continue
         try:
             item = LoadedManifest(
@@ -173,7 +173,9 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
             all_complaints += [Complaint(source, error.subject, violation) for violation in error.violations]
             continue
         if item.identity in manifests:
-            duplicate = InvalidField("is given twice", value=manifests[item.identity].source, remedy="keep one of them")
+            duplicate = InvalidField(
+                "is defined twice", value=manifests[item.identity].source, remedy="keep only one definition"
+            )
             all_complaints.append(Complaint(source, str(item), duplicate))
         manifests[item.identity] = item
     worlds = [item.resource for item in manifests.values() if isinstance(item.resource, World)]
@@ -219,7 +221,9 @@ def _extract_config_maps(
     config_maps, notices = [], []
     for source, document in foreign:
         if not is_genesis_config_map(document, specs):
-            notices.append(f"{source}: {_name_of(document)} is of another API and has no meaning on one machine")
+            notices.append(
+                f"{source}: {_name_of(document)} is not an agent-world resource and has no effect outside Kubernetes"
+            )
             continue
         try:
             config_maps.append(read_config_map(document))
@@ -236,14 +240,16 @@ def _expand_paths(paths: Iterable[Path], complaints: list[Complaint]) -> Iterato
         elif path.is_dir():
             files = sorted(item for item in path.iterdir() if item.suffix.lower() in SUFFIXES and item.is_file())
             if len(files) > MAX_FILES:
-                error = InvalidField(f"holds more than {MAX_FILES} files", remedy="name the files that matter")
+                error = InvalidField(
+                    f"contains more than {MAX_FILES} files", remedy="pass the manifest files individually"
+                )
                 complaints.append(Complaint(str(path), "", error))
                 continue
             yield from files
         elif path.exists():
             yield path
         else:
-            missing = InvalidField("there is no such file or folder", remedy="correct the path given with -f")
+            missing = InvalidField("no such file or directory", remedy="check the path passed with -f")
             complaints.append(Complaint(str(path), "", missing))
 
 
@@ -317,7 +323,7 @@ def _entries(document: Mapping[str, Any], *, text_field: str, base64_field: str)
             raise InvalidField("must be a mapping", field=field, value=values)
         for key, value in values.items():
             if not isinstance(value, str):
-                raise InvalidField("must be text", field=f"{field}.{key}", value=value)
+                raise InvalidField("must be a string", field=f"{field}.{key}", value=value)
             files[str(key)] = value.encode() if field == text_field else _decode_base64(value, f"{field}.{key}")
     return files
 
@@ -331,4 +337,4 @@ def _decode_base64(value: str, field: str) -> bytes:
     try:
         return base64.b64decode("".join(value.split()), validate=True)
     except ValueError as error:
-        raise InvalidField("is not base64", field=field, value=value[:64]) from error
+        raise InvalidField("is not valid base64", field=field, value=value[:64]) from error

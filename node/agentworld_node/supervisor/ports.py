@@ -27,7 +27,9 @@ def free_port() -> int:
         port = MIN_PORT + next(_port_counter) % (MAX_PORT - MIN_PORT)
         if is_free(port):
             return port
-    raise NotAvailable("there is no free port", field="port", remedy=f"free some of {MIN_PORT} to {MAX_PORT}")
+    raise NotAvailable(
+        "no free port was found", field="port", remedy=f"free some ports between {MIN_PORT} and {MAX_PORT}"
+    )
 
 
 def is_free(port: int) -> bool:
@@ -43,8 +45,8 @@ def is_free(port: int) -> bool:
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
                 raise NotAvailable(
-                    f"this machine has no address {LOOPBACK}, on which the nodes listen",
-                    remedy=f"give it one: ip address add {LOOPBACK}/8 dev lo",
+                    f"this machine does not have the loopback address {LOOPBACK}, which the nodes listen on",
+                    remedy=f"add it with `ip address add {LOOPBACK}/8 dev lo`",
                 ) from error
             return False
         return True

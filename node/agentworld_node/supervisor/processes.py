@@ -84,7 +84,7 @@ class NodeProcess:
             try:
                 await asyncio.wait_for(process.wait(), STOP_TIMEOUT_SECONDS)
             except TimeoutError:
-                log.warning("node %s did not stop in %d s and is killed", self.node_id, STOP_TIMEOUT_SECONDS)
+                log.warning("node %s did not stop within %d s; killing it", self.node_id, STOP_TIMEOUT_SECONDS)
                 process.kill()
                 await process.wait()
         if self._restart_task is not None:
@@ -107,12 +107,12 @@ class NodeProcess:
             try:
                 code = await self._run_once()
                 # A process that got SIGKILL had no chance to log the cause.
-                kill_cause = "from another process, or for lack of memory"
+                kill_cause = "killed by another process, or out of memory"
                 cause = kill_cause if code == -signal.SIGKILL else exit_message(self.log_file, since=log_offset)
-                failure = f"ended with {_describe_exit_code(code)}: {cause}"
+                failure = f"terminated with {_describe_exit_code(code)}: {cause}"
             except Exception as error:
-                log.debug("node %s cannot be started", self.node_id, exc_info=True)
-                failure = f"cannot be started: {as_agentworld_error(error, path=self.log_file.parent)}"
+                log.debug("failed to start node %s", self.node_id, exc_info=True)
+                failure = f"failed to start: {as_agentworld_error(error, path=self.log_file.parent)}"
             if self._stopping.is_set():
                 return
             ran_steadily = loop.time() - started > STEADY_SECONDS
@@ -121,7 +121,7 @@ class NodeProcess:
             is_persistent = failure == self.last_error or _PERMANENT_ERRORS.search(failure) is not None
             self.is_stuck = is_persistent and not ran_steadily
             self.last_error = failure
-            log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.last_error, backoff.delay)
+            log.warning("node %s %s; restarting it in %.1f s", self.node_id, self.last_error, backoff.delay)
             await asyncio.sleep(backoff.delay)
             backoff.increase()
 
@@ -146,7 +146,12 @@ class NodeProcess:
             write_file(self._pid_file, json.dumps(pid_record).encode(), within=self._pid_file.parent)
         except OSError as error:
             # The pid file is needed only if this supervisor is killed, and then the node soon exits by itself.
-            log.warning("node %s runs, but %s cannot be written: %s", self.node_id, self._pid_file, error.strerror)
+            log.warning(
+                "node %s is running, but writing its pid file %s failed: %s",
+                self.node_id,
+                self._pid_file,
+                error.strerror,
+            )
         return await process.wait()
 
 
@@ -156,14 +161,14 @@ def exit_message(log_file: Path, *, since: int = 0) -> str:
     If there is no such line, report a full disk if that is why the process could not write.
     """
     line = last_line(log_file, since=since)
-    return line or describe_full_disk(log_file.parent) or "it said nothing"
+    return line or describe_full_disk(log_file.parent) or "no output was logged"
 
 
 def describe_full_disk(folder: Path) -> str:
     """Return an error message if the disk of ``folder`` is full, or an empty string if it has free space."""
     if shutil.disk_usage(folder).free >= MIN_FREE_BYTES:
         return ""
-    return f"there is no room on the disk of {folder}; free space or enlarge the volume"
+    return f"the disk that contains {folder} is full; free up space or expand the volume"
 
 
 def rotate_log(path: Path) -> None:
@@ -179,7 +184,7 @@ def rotate_log(path: Path) -> None:
     try:
         shutil.copy(path, rotated)
     except OSError as error:
-        log.warning("%s is cut without a copy: %s", path, error.strerror)
+        log.warning("failed to copy the log %s, so it is truncated without a copy: %s", path, error.strerror)
         rotated.unlink(missing_ok=True)
     os.truncate(path, 0)
 

@@ -76,8 +76,8 @@ class ObservedLocalWorld(ObservedWorld):
 
     def how_to_restore(self) -> str:
         world_path = shlex.quote(str(self.folder))
-        instruction = f"stop the world and put a copy of {world_path}/nodes/NODE/data back"
-        return f"{instruction}; the other nodes take the blocks from there"
+        instruction = f"stop the world and restore {world_path}/nodes/NODE/data from a backup"
+        return f"{instruction} (the other nodes then fetch the blocks from that node)"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,7 +125,7 @@ class WorldReconciler:
         if genesis is None:
             genesis = create_genesis(backend, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
             if genesis is None:
-                raise InvalidField("has no key for each member yet", field=str(self._world_dir.folder))
+                raise InvalidField("does not have a key for every member yet", field=str(self._world_dir.folder))
             draft = draft_of_genesis(backend, topology, genesis)
             if draft.lacks():
                 self._world_dir.save_unsigned({draft.file_name: draft.encode()}, before=backend.unsigned())
@@ -213,7 +213,10 @@ class WorldReconciler:
     def _foreign_node_faults(self) -> tuple[Fault, ...]:
         """Return a fault for each polled node that reports the genesis of another world."""
         return tuple(
-            (reasons.FOREIGN_OBJECT, f"{status.node_id} runs another world: its genesis is {status.genesis_hash}")
+            (
+                reasons.FOREIGN_OBJECT,
+                f"{status.node_id} is running a different world, with genesis hash {status.genesis_hash}",
+            )
             for status in self._poller.reachable()
             if status.genesis_hash not in ("", self._genesis_hash)
         )

@@ -89,8 +89,8 @@ async def plan_restore(
     from_bucket = [("the bucket", document) for document in backed_up if _kind_and_name(document) not in overridden]
     manifest_set = parse_documents([*from_bucket, *documents])
     if not any(isinstance(item.resource, World) for item in manifest_set.manifests):
-        remedy = "give it with -f; or open the copy in the bucket with --identity, if there is one"
-        raise InvalidField("there is no manifest of the World", field="--file", remedy=remedy)
+        remedy = "pass the manifest with -f. If the bucket has a key backup, you can decrypt it with --identity instead"
+        raise InvalidField("no World manifest was found", field="--file", remedy=remedy)
     return RestorePlan(restore_point=restore_point, manifest_set=_adapt_for_resume(manifest_set, restore_point))
 
 

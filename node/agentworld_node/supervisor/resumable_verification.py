@@ -100,7 +100,11 @@ def _save(path: Path, verifier: Verifier) -> bool:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(path, encode_value([chain.height, chain.block_hash, verifier.report().actions, directories]))
     except OSError as error:
-        log.warning("the verification cannot resume after an interruption: %s: %s", path, error.strerror)
+        log.warning(
+            "failed to save progress to %s, so the verification cannot resume after an interruption: %s",
+            path,
+            error.strerror,
+        )
         return False
     return True
 
@@ -112,7 +116,7 @@ def _load(path: Path) -> _Position | None:
             case [int(height), str(block_hash), int(actions), list(entries)]:
                 directories = tuple(map(_parse_directory, entries))
                 return _Position(height=height, block_hash=block_hash, actions=actions, directories=directories)
-        raise ValueError("it is not a saved position")
+        raise ValueError("the file does not contain a saved verification position")
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError, AgentWorldError) as error:
@@ -125,7 +129,7 @@ def _parse_directory(entry: object) -> ScheduledDirectory:
         case [bytes(encoded), int(effective_height)]:
             directory = decode(Directory, encoded)
             return ScheduledDirectory(directory, directory_hash(directory), effective_height)
-    raise ValueError("it has a malformed membership directory")
+    raise ValueError("the file contains a malformed membership directory")
 
 
 def _delete(path: Path) -> None:

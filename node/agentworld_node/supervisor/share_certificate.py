@@ -44,7 +44,7 @@ def public_pem(folder: Path, host: str) -> str:
     """Return the certificate for an IP address as PEM, without its private key. Raise NotAvailable if there is none."""
     file = _file_for(folder, host)
     if (certificate := _read(file)) is None:
-        remedy = "create it again: agentworld share --off, then agentworld share"
+        remedy = "to recreate it, run `agentworld share --off` and then `agentworld share`"
         raise NotAvailable("is missing or damaged", field=str(file), remedy=remedy)
     return certificate.public_bytes(Encoding.PEM).decode()
 

@@ -78,7 +78,7 @@ class ShareLinks:
             raise
         except OSError as error:
             await self.close()
-            raise system_refused(error, "keeping the links", path=self._file) from error
+            raise system_refused(error, "failed to save the share links", path=self._file) from error
         return None
 
     async def close(self) -> None:
@@ -106,11 +106,11 @@ class ShareLinks:
                 settings |= new_secrets
         except (OSError, ValueError, LookupError, TypeError) as error:
             if not request.renew:
-                remedy = "make new links while the world runs: agentworld share --renew"
+                remedy = "create new links with `agentworld share --renew` while the world is running"
                 raise InvalidField("is damaged", field=str(self._file), remedy=remedy) from error
         if request.public and not re.fullmatch(r"https://[\w.-]+(:\d+)?/?", request.public):
-            remedy = "give one like https://town.example.org: browsers sign only there"
-            raise InvalidField("is no address with https", field="--public", value=request.public, remedy=remedy)
+            remedy = "use a URL such as https://town.example.org. Browsers can sign actions only over HTTPS"
+            raise InvalidField("is not an HTTPS address", field="--public", value=request.public, remedy=remedy)
         if request.at or request.public:
             settings |= {"at": request.at or f"127.0.0.1:{settings['port']}", "public": request.public.rstrip("/")}
         host, _, port = settings["at"].partition(":")
@@ -119,8 +119,10 @@ class ShareLinks:
             not re.fullmatch(r"[1-9]\d*(\.\d+){3}:[1-9]\d*", f"{settings['host']}:{settings['port']}")
             or int(settings["port"]) > 65535
         ):
-            remedy = "give one of this machine, like 192.168.1.5 or 192.168.1.5:8443, or auto"
-            raise InvalidField("is no IPv4 address to be reached at", field="--at", value=settings["at"], remedy=remedy)
+            remedy = "use auto, or an address of this machine such as 192.168.1.5 or 192.168.1.5:8443"
+            raise InvalidField(
+                "is not an IPv4 address that guests can connect to", field="--at", value=settings["at"], remedy=remedy
+            )
         return settings
 
     async def _start_proxy(self, settings: dict[str, str], *, is_port_fixed: bool) -> None:
@@ -138,8 +140,11 @@ class ShareLinks:
             if getattr(error, "errno", 0) == errno.EADDRINUSE and not is_port_fixed:
                 settings["port"] = "0"
                 return await self._start_proxy(settings, is_port_fixed=True)
-            message = f"nothing can listen there: {reason_of(error) if isinstance(error, OSError) else error}"
-            remedy = "name an address of this machine and a free port: agentworld share --at ADDRESS:PORT, or auto"
+            message = f"failed to listen on this address: {reason_of(error) if isinstance(error, OSError) else error}"
+            remedy = (
+                "specify an address of this machine and a free port with `agentworld share --at ADDRESS:PORT`,"
+                " or use --at auto"
+            )
             raise InvalidField(message, field="--at", value=f"{host}:{settings['port']}", remedy=remedy) from error
         settings["port"] = str(listener.getsockname()[1])
         address, link_secrets = f"{host}:{settings['port']}", {name: settings[name] for name in ("play", "look")}

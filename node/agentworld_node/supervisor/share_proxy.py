@@ -54,7 +54,7 @@ _READABLE_PATHS = re.compile(
 _FORWARDED_HEADERS = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
 _NOT_INVITED_PAGE = """<!doctype html>
 <meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
-<p>This world is open only by a link of its host, and an old link may have ended. Ask for a new one."""
+<p>You need an invitation link to open this world, and yours may no longer be valid. Ask the host for a new link."""
 
 
 class ShareProxy:
@@ -111,7 +111,9 @@ class ShareProxy:
         if permission is None and path == "/":
             return web.Response(text=_NOT_INVITED_PAGE, content_type="text/html", status=403)
         if permission is None:
-            raise Unauthorized("this world is open only by a link of its host", remedy="ask for a new one")
+            raise Unauthorized(
+                "a valid invitation link is required to access this world", remedy="ask the host for a new link"
+            )
         if link and path == "/":
             # Move the secret into a cookie and redirect, so that it leaves the address bar and no script can read it.
             response = web.Response(status=303, headers={"Location": "../../" if link["path"] else "../"})
@@ -121,9 +123,14 @@ class ShareProxy:
             return response
         if (request.method, path) == ("POST", "/v1/actions"):
             if permission != "play":
-                raise Unauthorized("this link is for looking", remedy="ask the host for the one to play")
+                raise Unauthorized("this link only allows watching", remedy="ask the host for the link to play")
         elif request.method not in ("GET", "HEAD") or not _READABLE_PATHS.fullmatch(path):
-            raise Unauthorized("is not for guests", field="path", value=path, remedy="use it on the world's machine")
+            raise Unauthorized(
+                "is not available to guests",
+                field="path",
+                value=path,
+                remedy="send the request from the machine that runs the world",
+            )
         return await self._forward(request, path, permission)
 
     async def _forward(self, request: web.Request, path: str, permission: str) -> web.StreamResponse:
@@ -151,7 +158,7 @@ class ShareProxy:
                     account.charge("handler", 0)
         except aiohttp.ClientError as error:
             if not response.prepared:
-                raise NotAvailable("the gateway does not answer", remedy="try again in some seconds") from error
+                raise NotAvailable("the gateway is not responding", remedy="try again in a few seconds") from error
             if request.transport is not None:
                 request.transport.abort()  # a truncated response must not look complete
         return response

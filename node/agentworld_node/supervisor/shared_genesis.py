@@ -132,10 +132,14 @@ class GenesisExchange:
             await asyncio.sleep(POLL_SECONDS)
         addresses = ", ".join(invitation.peers)
         if mismatch is not None:
-            message = f"the nodes at {addresses} have another genesis than {invitation.genesis_hash}"
-            raise HashMismatch(message, remedy="ask for the invitation again")
-        remedy = "see that `agentworld found`, or the world, runs there, and that no firewall closes these ports"
-        raise NotAvailable(f"nobody answers at {addresses or 'the address of this party'}", remedy=remedy)
+            message = (
+                f"the nodes at {addresses} have a different genesis than the invitation ({invitation.genesis_hash})"
+            )
+            raise HashMismatch(message, remedy="ask for a new invitation")
+        remedy = (
+            "check that `agentworld bootstrap` or the world is running there, and that no firewall blocks these ports"
+        )
+        raise NotAvailable(f"no node responded at {addresses or 'the address of this party'}", remedy=remedy)
 
     async def early_votes(self, genesis: Genesis) -> EarlyVotes:
         """Fetch the world's first blocks from a peer, and return the members that have provably voted for them.
@@ -219,10 +223,11 @@ async def fetch_pinned_genesis(world_dir: WorldDir, topology: Topology) -> Genes
     spec = topology.world.spec
     if spec.join is None or not spec.join.genesis_hash or not spec.join.peers:
         remedy = (
-            f"send the others `agentworld card {topology.party}`, and run the `agentworld join` that they send back"
+            f"send the output of `agentworld card {topology.party}` to the other parties,"
+            " and run the `agentworld join` command that they send back"
         )
         raise InvalidField(
-            "has no genesisHash and peers: this party has no world yet", field="spec.join", remedy=remedy
+            "must set genesisHash and peers; this party has not joined a world yet", field="spec.join", remedy=remedy
         )
     invitation = Invitation(world_id=spec.world_id, genesis_hash=spec.join.genesis_hash, peers=spec.join.peers)
     async with open_genesis_exchange(world_dir, topology, invitation.peers) as exchange:

@@ -188,7 +188,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
         if old is None or old.phase != node.phase or _has_advanced(old, node):
             lines.append(f"{node.kind} {node.node_id}: {node.phase.lower()}{_in_parentheses(node.message)}")
         elif node.restarts > old.restarts:
-            lines.append(f"{node.kind} {node.node_id} was started again{_in_parentheses(node.message)}")
+            lines.append(f"{node.kind} {node.node_id} was restarted{_in_parentheses(node.message)}")
     removed = [node_id for node_id in old_nodes if node_id not in [node.node_id for node in after.nodes]]
     lines += [f"{old_nodes[node_id].kind} {node_id} has left" for node_id in removed]
     old_others = {member.node_id: member.phase for member in before.others}
@@ -197,20 +197,20 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     ]
     # In a shared world the members propose in turn, so this would print a line for every block.
     if after.writer and not after.party and (after.writer, after.term) != (before.writer, before.term):
-        lines.append(f"{after.writer} writes, term {after.term}")
+        lines.append(f"{after.writer} is the leader (term {after.term})")
     if after.epoch > before.epoch > 0:
-        lines.append(f"directory epoch {after.epoch} is in force")
+        lines.append(f"membership directory epoch {after.epoch} is active")
     old_keys = {key.name: key for key in before.keys}
     for key in after.keys:
         old_key = old_keys.get(key.name)
         if old_key is not None and key.active_key_id and old_key.active_key_id not in ("", key.active_key_id):
-            lines.append(f"{key.name} signs with the key {key.active_key_id}")
+            lines.append(f"{key.name} now signs with key {key.active_key_id}")
     lines += _revocation_lines(before, after)
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
-    lines += [f"no longer: {problem}" for problem in before.problems if problem not in after.problems]
+    lines += [f"resolved: {problem}" for problem in before.problems if problem not in after.problems]
     lines += [note for note in after.notes if note not in before.notes]
     if before.stalled and not after.stalled:
-        lines.append("no longer stalled")
+        lines.append("the world is no longer stalled")
     if after.phase != before.phase:
         lines.append(f"world {after.world}: {after.phase.lower()}")
     return lines

@@ -216,21 +216,26 @@ def _unresponsive_phase(process: NodeProcess, log_file: Path) -> tuple[str, str]
     """Return the phase and message of a node that should be running but has not responded to the latest poll."""
     if process.started_recently and not process.last_error:
         return "Starting", ""
-    cause = process.last_error or "does not answer"
+    cause = process.last_error or "not responding"
     return "Failed", f"{cause}; see {log_file}"
 
 
 def _validator_phase(node: NodePlan, observed: ObservedLocalWorld, status: NodeStatus) -> tuple[str, str]:
     """Return the phase and message of a voting validator that has responded to the latest poll."""
     if not observed.is_member(node):
-        return "Syncing", "votes when it is admitted" if observed.topology.party else "joins when it has caught up"
+        return (
+            "Syncing",
+            "will vote once it is admitted" if observed.topology.party else "will join once it has caught up",
+        )
     if status.voting and status.in_sync:
         return "Voting", ""
     if node.node_id in observed.available:
         return "Waiting", "too few validators are connected"
     if status.sync_state == SYNCING:
         return "Syncing", status.sync_reason
-    return "Lagging", status.sync_reason or "; ".join(status.key_problems) or "it has no key that counts"
+    return "Lagging", status.sync_reason or "; ".join(
+        status.key_problems
+    ) or "it has no valid signing key (missing, revoked, or not in the membership directory)"
 
 
 def _key_state(name: str, rotation: Rotation, observed: ObservedLocalWorld) -> MembershipKeyState:
@@ -269,14 +274,14 @@ def _wait_notes(observed: ObservedLocalWorld) -> Iterator[str]:
             yield f"rotation of {name}: {_wait_text(rotation.step)}"
     for name, status in observed.statuses.items():
         if status.storage_missing:
-            yield f"{name} fetches blocks or blobs that its disk lacks"
+            yield f"{name} is fetching blocks or blobs that are missing from its disk"
 
 
 def _restart_notes(observed: ObservedLocalWorld, fleet: Fleet) -> Iterator[str]:
     """Yield a note for each node with a changed configuration whose restart is waiting for other parties."""
     for node in observed.topology.nodes:
         if fleet.is_outdated(node.node_id) and (blocker := observed.restart_blocker(node)):
-            yield f"{reasons.ROLLOUT_PENDING}: {node.name} starts anew later: {blocker}"
+            yield f"{reasons.ROLLOUT_PENDING}: the restart of {node.name} is postponed: {blocker}"
 
 
 def _backup_notes(storage: StorageSummary) -> Iterator[str]:

@@ -146,7 +146,7 @@ class Supervisor:
             modules = self._genesis_modules(self._declared, config_maps)
             fleet = self._create_fleet(self._declared)
             for node_id in await fleet.terminate_leftovers():
-                log.warning("ended node %s, which an earlier supervisor had left behind", node_id)
+                log.warning("stopped node %s, which a previous supervisor had left running", node_id)
             fleet.check_entry_port()
             self._world_dir.save_manifests(self._declared.manifests())
             await self._ensure_shared_genesis(self._declared.topology())
@@ -266,18 +266,20 @@ class Supervisor:
         )
         if genesis is None and declared.world.spec.restore is not None:
             remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
-            raise InvalidField("counts on Kubernetes; here a command does it", field="spec.restore", remedy=remedy)
+            raise InvalidField("is supported only on Kubernetes", field="spec.restore", remedy=remedy)
         if genesis is not None and is_shared(genesis.directory) and declared.world.spec.join is None:
-            remedy = f"give it with genesisHash: {genesis_hash(genesis)}"
+            remedy = f"set it to genesisHash: {genesis_hash(genesis)}"
             raise InvalidField(
-                "is required: this folder is a party of a shared world", field="spec.join", remedy=remedy
+                "is required because this directory belongs to a party of a shared world",
+                field="spec.join",
+                remedy=remedy,
             )
         if genesis is not None and declared.world.spec.world_id != genesis.world_id:
             raise InvalidField(
-                f"holds the world {genesis.world_id}, and the manifests are of another",
+                f"contains the world {genesis.world_id}, but the manifests describe a different world",
                 field="--data",
                 value=self._world_dir.folder,
-                remedy=f"give those of {genesis.world_id} with -f, or name another folder",
+                remedy=f"pass the manifests of {genesis.world_id} with -f, or specify another directory",
             )
         return declared, tuple(outcomes)
 
@@ -294,7 +296,7 @@ class Supervisor:
         except (InvalidField, RefusedManifests) as error:
             if not any(isinstance(item.resource, World) for item in manifests):
                 raise
-            log.warning("%s; the manifests that were given take its place", error)
+            log.warning("replacing the stored manifests with the supplied manifests: %s", error)
             return None
 
     def _genesis_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
@@ -332,8 +334,8 @@ class Supervisor:
             and declared.world.spec.network.is_libp2p_enabled(genesis.parameters.rules)
             and (install_hint := libp2p_notice())
         ):
-            warning = "nodes of earlier releases and programs on libp2p cannot reach this world"
-            notices.append(f"{warning}. If it has none, set spec.network.libp2p to false. Else: {install_hint}")
+            warning = "nodes of earlier releases and programs that use libp2p cannot connect to this world"
+            notices.append(f"{warning}. If there are none, set spec.network.libp2p to false. Otherwise: {install_hint}")
         keys = [item.resource for item in manifests if isinstance(item.resource, MembershipKey)]
         if keys and self._directory is not None:
             created_key_ids = [
@@ -421,11 +423,11 @@ class Supervisor:
             result = await reconciler.run_once()
             copy_faults = tuple((reasons.WORLD_COPIED, warning) for warning in await self._find_running_copies())
         except Exception as error:
-            cause = as_agentworld_error(error, "looking after the world", path=self._world_dir.folder)
-            fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {cause}")
+            cause = as_agentworld_error(error, "reconciliation failed", path=self._world_dir.folder)
+            fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot continue: {cause}")
             problems = (f"{fault.reason}: {fault.message}",)
             if problems != self.state.problems:
-                log.exception("this pass failed")
+                log.exception("failed to reconcile the world")
             previous_conditions = {row["type"]: row for row in self.state.conditions}
             changed = serialize_conditions(
                 [fault, *mark_unobserved(previous_conditions, fault.reason)], previous_conditions, now_ms=unix_ms()
@@ -459,8 +461,8 @@ class Supervisor:
                 marker = self._world_dir.genesis_file.name
             copies = await asyncio.to_thread(running_copies, self._world_dir.folder, marker)
             self._copy_warnings = [
-                f"a copy of this world runs in {folder} (process {pid}): both sign with the same keys and go different "
-                f"ways; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
+                f"a copy of this world is running in {folder} (process {pid}). Both copies sign with the same keys, "
+                f"and their histories diverge; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
                 for pid, folder in copies
             ]
         return self._copy_warnings

@@ -64,7 +64,7 @@ class TimeController:
         for any other request, and TimedOut if the beat of a step does not happen.
         """
         if not isinstance(request, dict) or request.keys() - {"do", "speed"}:
-            raise InvalidField("must be an object of do and speed", field="body", value=request)
+            raise InvalidField("must be an object with only the fields 'do' and 'speed'", field="body", value=request)
         for name, allowed in (("do", COMMANDS), ("speed", SPEEDS)):
             if name in request and (request[name] not in allowed or type(request[name]) is not type(allowed[0])):
                 raise InvalidField(f"must be one of {', '.join(map(str, allowed))}", field=name, value=request[name])
@@ -89,7 +89,9 @@ class TimeController:
         deadline = monotonic_ms() + STEP_TIMEOUT_SECONDS * 1000
         while beat is not None and (await client.time())["beat"] == beat:
             if monotonic_ms() > deadline:
-                raise TimedOut("the beat of this step has not come yet", remedy="see why: agentworld status")
+                raise TimedOut(
+                    "timed out waiting for the beat of this step", remedy="run `agentworld status` to find the cause"
+                )
             await asyncio.sleep(PAUSED_POLL_SECONDS)
 
     def _update(self, **changes: Any) -> None:
@@ -97,5 +99,5 @@ class TimeController:
         try:
             write_file(self._file, encode_time_state(state), within=self._file.parent)
         except OSError as error:
-            raise system_refused(error, "time cannot be held", path=self._file) from error
+            raise system_refused(error, "failed to save the time control state", path=self._file) from error
         self._state = state

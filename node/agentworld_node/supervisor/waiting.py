@@ -104,11 +104,12 @@ async def until_running(
         elif loop.time() - waiting_since > PROBLEM_TIMEOUT_SECONDS:
             blocker = describe_full_disk(folder)  # the supervisor may be unable to write supervisor.json
         if blocker:
-            remedy = f"the supervisor goes on trying; `agentworld down --data {shlex.quote(str(folder))}` ends it"
-            raise WorldFailed(f"the world does not run: {blocker}", remedy=remedy)
+            remedy = f"the supervisor keeps retrying; stop it with `agentworld down --data {shlex.quote(str(folder))}`"
+            raise WorldFailed(f"the world failed to start: {blocker}", remedy=remedy)
         await asyncio.sleep(POLL_SECONDS)
     raise TimedOut(
-        f"the world does not run yet; see {output_file}", remedy=None if state is None else _describe_problems(state)
+        f"timed out waiting for the world to start; see {output_file}",
+        remedy=None if state is None else _describe_problems(state),
     )
 
 
@@ -118,11 +119,11 @@ def _exit_error(output_file: Path) -> NotAvailable:
     A missing file means that the world was reset, because a reset deletes it.
     """
     if not output_file.exists():
-        return NotAvailable("the world was reset while it started", remedy="start it again")
+        return NotAvailable("the world was reset during startup", remedy="start it again")
     cause = re.sub(
         r"^error \([a-z_]+\) ", "", exit_message(output_file)
     )  # Strip the prefix, because the new error gets its own.
-    return NotAvailable(f"the supervisor ended: {cause}", remedy=f"see {output_file}")
+    return NotAvailable(f"the supervisor exited: {cause}", remedy=f"see {output_file}")
 
 
 async def until_settled(client: ControlClient) -> WorldState:
@@ -144,9 +145,11 @@ async def until_settled(client: ControlClient) -> WorldState:
         if state.problems != problems:
             problems, problems_since = state.problems, loop.time()
         if state.blocker or (problems and loop.time() - problems_since > PROBLEM_TIMEOUT_SECONDS):
-            raise WorldFailed("the world does not become as the manifests say", remedy=_describe_problems(state))
+            raise WorldFailed(
+                "the world cannot reach the state that the manifests describe", remedy=_describe_problems(state)
+            )
         if loop.time() - waiting_since > SETTLE_TIMEOUT_SECONDS:
-            raise TimedOut("the world is not yet as the manifests say", remedy=_describe_problems(state))
+            raise TimedOut("timed out waiting for the world to match the manifests", remedy=_describe_problems(state))
         await asyncio.sleep(POLL_SECONDS)
 
 
@@ -170,7 +173,7 @@ async def stop_world(folder: Path) -> bool:
     deadline = loop.time() + STOP_TIMEOUT_SECONDS
     while is_running(folder):
         if loop.time() > deadline:
-            raise TimedOut("the supervisor has not ended yet", remedy=f"see {folder / 'supervisor.log'}")
+            raise TimedOut("timed out waiting for the supervisor to exit", remedy=f"see {folder / 'supervisor.log'}")
         await asyncio.sleep(POLL_SECONDS)
     return True
 
@@ -178,4 +181,4 @@ async def stop_world(folder: Path) -> bool:
 def _describe_problems(state: WorldState) -> str:
     """Join the world's problems, node messages and notes into the remedy of an error."""
     nodes = [f"{node.node_id}: {node.phase.lower()}, {node.message}" for node in state.nodes if node.message]
-    return "; ".join([*state.problems, *nodes, *state.notes]) or "see `agentworld status`"
+    return "; ".join([*state.problems, *nodes, *state.notes]) or "run `agentworld status` for details"

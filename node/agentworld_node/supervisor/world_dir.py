@@ -108,7 +108,10 @@ class WorldDir:
             ) from error
         if unrelated and not (self.folder / "world.json").exists():
             raise InvalidField(
-                "is not empty and holds no world", field="--data", value=self.folder, remedy="name an empty folder"
+                "is not empty and does not contain a world",
+                field="--data",
+                value=self.folder,
+                remedy="specify an empty directory",
             )
 
     def clear(self) -> list[str]:
@@ -151,13 +154,16 @@ class WorldDir:
         try:
             stored = json.loads(path.read_text())
             if isinstance(stored, dict) and "format" in stored:  # format 1 is a plain list without a version
-                raise NewerFormat("the folder of the world", stored["format"], known=1, field=str(path))
+                raise NewerFormat("the world directory", stored["format"], known=1, field=str(path))
             return list(stored)
         except FileNotFoundError:
             return []
         except (ValueError, TypeError) as error:
             command = f"agentworld up -f FILE --data {shlex.quote(str(self.folder))}"
-            remedy = f"give the manifests again: {command}; `agentworld init` writes some where they are lost"
+            remedy = (
+                f"apply the manifests again with `{command}`. If they are lost,"
+                " create new manifests with `agentworld init`"
+            )
             raise _damaged_file_error(path, error, remedy) from error
 
     def save_manifests(self, manifests: Iterable[Mapping[str, Any]]) -> None:
@@ -176,7 +182,7 @@ class WorldDir:
             return None
         except AgentWorldError as error:
             raise _damaged_file_error(
-                self.genesis_file, error, "restore it from a backup, or from an archive of this world"
+                self.genesis_file, error, "restore it from a backup or an archive of this world"
             ) from error
 
     def save_genesis(self, genesis: Genesis) -> None:
@@ -185,13 +191,13 @@ class WorldDir:
         Raise InvalidField if there already is one, or if the nodes still have blocks of a lost genesis.
         """
         if self.genesis_file.exists():
-            raise InvalidField("has a genesis already", field=str(self.folder))
+            raise InvalidField("already has a genesis", field=str(self.folder))
         if next(self.folder.glob("nodes/*/data/log"), None) is not None:
             # A new genesis would start a different world, which these nodes would reject.
             raise InvalidField(
-                "is missing, and the nodes have blocks of its world",
+                "is missing, but the nodes already have blocks of this world",
                 field=str(self.genesis_file),
-                remedy="restore it from a backup, or from an archive of this world; or name another folder",
+                remedy="restore it from a backup or an archive of this world, or specify another directory",
             )
         self._write(self.genesis_file, encode(genesis))
 
@@ -283,7 +289,7 @@ class WorldDir:
                     else:
                         (folder / name).unlink(missing_ok=True)
         except OSError as error:
-            raise system_refused(error, "a file of the world cannot be written", path=folder) from error
+            raise system_refused(error, "failed to write to the world directory", path=folder) from error
 
     # Keys
 
@@ -547,8 +553,8 @@ class WorldDir:
     def missing_secrets(self, secrets: Iterable[SecretEntry]) -> list[str]:
         """Return a message for each of these entries of Secrets that is not stored in the world directory."""
         return [
-            f"there is no entry {item.key} of Secret {item.name} here, which the World names: give its manifest"
-            " together with that of the World"
+            f"the World refers to the entry {item.key} of Secret {item.name}, which is missing; apply the Secret's"
+            " manifest together with the World's"
             for item in dict.fromkeys(secrets)
             if not (self.secrets_folder / item.file_name).exists()
         ]
@@ -622,7 +628,7 @@ class WorldDir:
             return None
         except (PermissionError, IsADirectoryError, *_PARSE_ERRORS) as error:
             aside = path.with_name(f"{path.name}.unusable")
-            log.warning("%s cannot be used (%s): it is put aside as %s, and made again", path, error, aside.name)
+            log.warning("%s is unusable (%s); renaming it to %s and recreating it", path, error, aside.name)
             if aside.is_dir():
                 shutil.rmtree(aside)
             os.replace(path, aside)
@@ -632,7 +638,7 @@ class WorldDir:
         try:
             write_file(path, data, within=self.folder)
         except OSError as error:
-            raise system_refused(error, "a file of the world cannot be written", path=path) from error
+            raise system_refused(error, "failed to write to the world directory", path=path) from error
 
     def _write_json(self, path: Path, value: Any) -> None:
         self._write(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())

@@ -10,7 +10,7 @@ from agentworld_node.cli.app import FAILED, Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
 from agentworld_node.cli.output import console, format_time, print_rows
 
-alerts_app = command_group("alerts", "See whether alerts arrive, and test where they go.")
+alerts_app = command_group("alerts", "Check alert delivery, and send a test alert.")
 
 
 @command(alerts_app, "list")
@@ -31,7 +31,7 @@ async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> 
             (alert.raised_ms, alert.node_id, alert.code) for status in statuses for alert in status.alerts.last
         )
         if raised:
-            print_rows(["Raised", "About", "Code"], [[format_time(raised_ms), *rest] for raised_ms, *rest in raised])
+            print_rows(["Raised", "Node", "Code"], [[format_time(raised_ms), *rest] for raised_ms, *rest in raised])
         for status in statuses:
             for sink in status.alerts.sinks:
                 if sink.error:
@@ -48,6 +48,6 @@ async def send_test_alert(key: NodeKey = None, node: Node = None, gateway: Gatew
     """
     url, *_ = await validator_urls(node, gateway)
     results = (await send_alerts_command(url, key, action=TEST))["sinks"]
-    rows = [[item["name"], item["error"] or "took it"] for item in results]
+    rows = [[item["name"], item["error"] or "delivered"] for item in results]
     failed = any(item["error"] for item in results)
-    return Answer(results, lambda: print_rows(["Sink", "Answer"], rows), FAILED if failed else 0)
+    return Answer(results, lambda: print_rows(["Sink", "Result"], rows), FAILED if failed else 0)

@@ -25,14 +25,18 @@ from agentworld_node.supervisor.waiting import until_settled
 def apply(
     filename: Annotated[list[Path] | None, MANIFEST_FILES] = None,
     data: Data = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until the world is as the manifests say.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the world matches the manifests.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer:
     """Apply manifests to a world that runs on this machine.
 
     Each object is reported as created, configured or unchanged. Without -f, the manifests are read from world.yaml in
     the current directory. If any change is not allowed, the command prints the reason and applies nothing.
+
+    Examples:
+        agentworld apply --dry-run
+        agentworld apply -f world.yaml --wait
     """
 
     async def apply_manifests() -> ApplyResult:
@@ -47,7 +51,7 @@ def apply(
 
     files = filename or default_manifest_files()
     if not files:
-        raise InvalidField("is required: there is no world.yaml in this folder", field="--file")
+        raise InvalidField("is required because the current directory has no world.yaml", field="--file")
     choice = choose_from_manifests(files, data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)

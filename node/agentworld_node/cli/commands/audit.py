@@ -31,14 +31,18 @@ from agentworld_node.util.input_files import read_file
 PAGE_SIZE = 256
 POLL_SECONDS = 1.0
 
-audit_app = command_group("audit", "What a node has noted of the membership: directories, revocations, refusals.")
+audit_app = command_group(
+    "audit", "Follow, export and verify a node's audit log of membership changes, revocations and rejections."
+)
 
 
 @command(audit_app)
 async def tail(
-    count: Annotated[int, typer.Option("--count", "-n", min=0, help="Begin with this many of the last entries.")] = 10,
+    count: Annotated[int, typer.Option("--count", "-n", min=0, help="Number of recent entries to print first.")] = 10,
     *,
-    follow: Annotated[bool, typer.Option("--follow/--no-follow", help="Go on until interrupted.")] = True,
+    follow: Annotated[
+        bool, typer.Option("--follow/--no-follow", help="Keep printing new entries until interrupted.")
+    ] = True,
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
 ) -> None:
@@ -61,7 +65,7 @@ async def tail(
 
 @command(audit_app)
 async def export(
-    file: Annotated[Path, typer.Argument(help="The file to write, a JSON document on each line; it must not exist.")],
+    file: Annotated[Path, typer.Argument(help="The JSON Lines file to create. It must not exist yet.")],
     genesis_hash: GenesisHash = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -86,11 +90,15 @@ async def export(
 @command(audit_app)
 async def verify(
     file: Annotated[
-        Path | None, typer.Argument(help="An exported log or audit.jsonl of a data folder; default: that of the node.")
+        Path | None,
+        typer.Argument(
+            help="An exported log, or audit.jsonl in a data directory. Default: the log of the node at --gateway."
+        ),
     ] = None,
     genesis_hash: GenesisHash = None,
     known: Annotated[
-        str | None, typer.Option("--known", metavar="HASH", help="Hash of an entry that the log had before.")
+        str | None,
+        typer.Option("--known", metavar="HASH", help="Hash of a previously recorded entry that the log must contain."),
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -100,6 +108,10 @@ async def verify(
     to time and pass it with --known.
 
     Exits with code 4 if an entry is invalid, the --known entry is missing, or the log is empty.
+
+    Examples:
+        agentworld audit verify
+        agentworld audit verify audit.jsonl --known HASH
     """
     if known is not None:
         check_hash(known, field="--known")
@@ -116,12 +128,12 @@ async def verify(
     if not hashes:
         # Every node logs its first membership directory, so an empty log was truncated or is the wrong file.
         with _as_verification_failure(chain):
-            raise NotFound("there are no entries to verify, and an empty log proves nothing")
+            raise NotFound("the audit log is empty, so there is nothing to verify")
     if known is not None and known not in hashes:
         with _as_verification_failure(None):
-            raise NotFound("is not in this log: it was rewritten, or the entry has been removed by its age")
+            raise NotFound("is not in this log: either the log was rewritten, or the entry expired and was removed")
     summary = {"entries": len(hashes), "last_sequence": chain.sequence, "hash": chain.hash}
-    return _summary_answer("The log is whole", summary)
+    return _summary_answer("The audit log is intact", summary)
 
 
 async def _fetch_entries(client: GatewayClient, chain: AuditChain, *, after: int = 0) -> AsyncIterator[dict[str, Any]]:
@@ -168,7 +180,7 @@ def _format_entry(entry: dict[str, Any]) -> str:
     if entry["reason"]:
         parts.append(f"({entry['reason']})")
     if entry["asked_by"]:
-        parts.append(f"asked by {entry['asked_by']}")
+        parts.append(f"requested by {entry['asked_by']}")
     if entry["left_out"]:
-        parts.append(f"and {entry['left_out']} before it were left out")
+        parts.append(f"({entry['left_out']} earlier entries were omitted)")
     return " ".join(parts)

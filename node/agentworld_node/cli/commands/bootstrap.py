@@ -38,36 +38,44 @@ from agentworld_node.supervisor.world_dir import WorldDir
 
 @command(app)
 def bootstrap(
-    world: Annotated[str, typer.Argument(help="The id of the new world.")],
+    world: Annotated[str, typer.Argument(help="The ID of the new world.")],
     cards: Annotated[list[str], CardArgument],
     *,
     threshold: Threshold = None,
     filename: Annotated[
         list[Path] | None,
-        typer.Option("--file", "-f", metavar="FILE", help="The manifest of a World, for its rules, state and pace."),
+        typer.Option(
+            "--file", "-f", metavar="FILE", help="A World manifest that defines the rules, initial state and timing."
+        ),
     ] = None,
     data: Data = None,
     port: Port = None,
     detach: Detach = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Found a shared world with the parties of the given cards, including yours, and run your nodes.
+    """Create a shared world from the cards of its parties, including yours, and run your nodes.
 
     The command prints an invitation for the other parties, and waits until enough of them have joined and signed the
     genesis. If none of the cards belongs to this machine, it only writes the genesis to a file, to be signed with
     `agentworld governance sign`.
+
+    Examples:
+        agentworld bootstrap commons ada.card bo.card cy.card di.card
     """
     party_cards = [load_card(item) for item in cards]
     build_draft = _create_genesis_builder(check_id(world, field="WORLD"), party_cards, threshold, filename or [])
     draft = build_draft(unix_ms())
     if not any(address_of(member) for card in party_cards for member in card.members):
-        remedy = "one at least makes it again: agentworld card --address HOST:PORT"
-        raise InvalidField("none has an address, so the parties cannot reach each other", field="CARD", remedy=remedy)
+        remedy = "at least one party must create its card again: agentworld card --address HOST:PORT"
+        raise InvalidField(
+            "no card has an address, so the parties cannot reach each other", field="CARD", remedy=remedy
+        )
     print_genesis(draft)
     world_dir = _find_own_party_dir(party_cards, data)
     if world_dir is None:
         print_note(
-            "No card is of this machine. If you are a party, give yours too; this genesis is for Kubernetes alone."
+            "None of the cards belongs to this machine, so this genesis can be used only on Kubernetes."
+            " If you are a party, pass your own card too."
         )
         return write_prepared_draft(draft, None)
     with open_party(None, world_dir, [], new=True) as party:
@@ -82,7 +90,7 @@ def bootstrap(
         genesis = cast("Genesis", draft.document)
         check_founder(party, draft)
         invitation = build_invitation(genesis.directory, genesis_hash(strip_signatures(genesis)))
-        print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
+        print_note(f"\nSend this command to the other parties:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
             async with open_genesis_exchange(party.world_files, party.topology, invitation.peers) as exchange:
@@ -105,7 +113,12 @@ def _find_own_party_dir(cards: Sequence[Card], data: Path | None) -> Path | None
         (dir_by_key_id[card.governance.key_id] for card in cards if card.governance.key_id in dir_by_key_id), None
     )
     if party_dir is None and data is not None:
-        raise InvalidField("is the party of none of the cards", field="--data", value=data, remedy="give its card too")
+        raise InvalidField(
+            "belongs to a party whose card was not given",
+            field="--data",
+            value=data,
+            remedy="pass that party's card too",
+        )
     return party_dir
 
 
@@ -119,7 +132,7 @@ def _create_genesis_builder(
     reading = read_manifests(files) if files else parse_documents([("", empty_world_manifest(world_id))])
     worlds = [item for item in reading.manifests if isinstance(item.resource, World)]
     if len(worlds) != 1:
-        raise InvalidField("must hold one World", field="--file", value=", ".join(map(str, files)))
+        raise InvalidField("must contain exactly one World", field="--file", value=", ".join(map(str, files)))
     modules, resource = load_genesis_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
     world = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=world_id))
 
@@ -127,7 +140,7 @@ def _create_genesis_builder(
         genesis = build_shared_genesis(world, cards, threshold=threshold, created_at_ms=now_ms, modules=modules)
         draft = Draft(document=genesis, names={card.governance.key_id: card.party for card in cards})
         if len(draft.encode()) > MAX_DRAFT_BYTES:
-            raise TooLarge(f"the genesis of a shared world has {MAX_DRAFT_BYTES} bytes at most", field="--file")
+            raise TooLarge(f"the genesis of a shared world must not exceed {MAX_DRAFT_BYTES} bytes", field="--file")
         return draft
 
     return build_draft

@@ -19,7 +19,7 @@ from agentworld_node.cli.output import console, print_rows
 
 @command(app)
 def card(
-    name: Annotated[str | None, typer.Argument(help="The name of your party; default: that of this machine.")] = None,
+    name: Annotated[str | None, typer.Argument(help="The name of your party. Default: the host name.")] = None,
     address: Addresses = None,
     data: Data = None,
 ) -> Answer:
@@ -30,6 +30,9 @@ def card(
     existing world that you want to join.
 
     Running the command again reuses the keys and writes the same card, with the new addresses if you give any.
+
+    Examples:
+        agentworld card ada --address ada.example.org:4001
     """
     with open_party(name, data, address or []) as party:
         return _card_answer(party.card())
@@ -45,13 +48,21 @@ def _card_answer(party_card: Card) -> Answer:
     def print_text() -> None:
         print_rows(["Validator", "Address"], rows)
         print_line(
-            f"wrote {file}, the card of {party_card.party}, whose governance key is {party_card.governance.key_id}"
+            f"wrote {file}, the card of party {party_card.party} with governance key {party_card.governance.key_id}"
         )
         if not all(address for _, address in rows):
-            console.print("Without --address nobody can dial you: you have to reach a quorum of the others.")
+            console.print(
+                "Without --address, other parties cannot connect to you, so your node must be able to reach a"
+                " quorum of them."
+            )
         for address in [address for _, address in rows if address and is_loopback(address)]:
-            print_line(f"warning: only this machine can dial {address}; parties elsewhere need another --address")
-        print_line("Send it to who founds the world, or found it yourself: agentworld found WORLD CARD…")
+            print_line(
+                f"warning: {address} is reachable only from this machine;"
+                " parties on other machines need a different --address"
+            )
+        print_line(
+            "Send the card to the founder of the world, or create the world yourself: agentworld bootstrap WORLD CARD…"
+        )
 
     summary = {
         "party": party_card.party,

@@ -23,17 +23,20 @@ from agentworld_node.cli.world_sources import open_source
 
 @command(app, "compare")
 async def compare_(
-    other: Annotated[str, typer.Argument(metavar="OTHER", help="An address, a data folder or an archive.")],
+    other: Annotated[
+        str, typer.Argument(metavar="OTHER", help="The second source: a node URL, a data directory or an archive.")
+    ],
     *,
     replay: Annotated[
-        bool, typer.Option("--replay", help="Also execute both blocks where they part, and say which one is right.")
+        bool, typer.Option("--replay", help="Also replay the two diverging blocks, and report which is correct.")
     ] = False,
     up_to: Annotated[
-        int | None, typer.Option("--to", min=0, help="Last height to compare; default: the last that both have.")
+        int | None,
+        typer.Option("--to", min=0, help="Last height to compare. Default: the last height that both sources have."),
     ] = None,
     rows: Annotated[
         int,
-        typer.Option("--rows", min=0, help="Differences to show of each table; with 0 the states are not read at all."),
+        typer.Option("--rows", min=0, help="Number of differences to show per table. With 0, the states are not read."),
     ] = 5,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -47,6 +50,10 @@ async def compare_(
 
     Exit codes: 0 if the sources agree up to their last common height; 4 if they diverge or one of them is inconsistent;
     3 if a source does not respond; 1 if a source cannot be read; 2 for a usage error.
+
+    Examples:
+        agentworld compare http://127.0.0.1:8081
+        agentworld compare fork.tar --source original.tar
     """
     async with open_source(source or gateway) as first, open_source(other) as second:
         with progress_bar("comparing") as advance:
@@ -103,31 +110,31 @@ def _print_outcome(outcome: dict[str, Any] | None, names: tuple[str, str]) -> No
         return
     if error := outcome.get("error"):
         message = ": ".join(str(error[name]) for name in ("field", "message", "remedy") if name in error)
-        console.print(Text(f"\nWhat became of them is not known: {message}"))
+        console.print(Text(f"\nThe resulting states could not be compared: {message}"))
         return
     lines: list[tuple[object, ...]] = [("height", *outcome["heights"])]
     for part in outcome["parts"]:
         kind, *path_args = part["part"].split("/")
         title = _PART_TITLES[kind].format(*path_args)
         if "counts" in part:
-            lines.append((Text(f"{title}: {part['differing']} not the same", "bold"), *part["counts"]))
+            lines.append((Text(f"{title}: {part['differing']} differing", "bold"), *part["counts"]))
         else:
             lines.append((Text(title, "bold"), "", ""))
         for field in part.get("numbers", ()):
-            sums = [stats and "{sum} in all, {least} to {most}".format(**stats) for stats in field["values"]]
+            sums = [stats and "total {sum}, range {least} to {most}".format(**stats) for stats in field["values"]]
             lines.append((f"  {brief_text('.'.join(field['path']) or 'value')}", *sums))
         for item in part["differences"]:
-            name = brief_text(f"{item['key']} {'.'.join(item['path'])}".strip() or "all of it")
+            name = brief_text(f"{item['key']} {'.'.join(item['path'])}".strip() or "entire value")
             values = (brief_text(item[side], 48) if side in item else None for side in ("one", "other"))
             lines.append((f"  {name}", *values))
         if part["more"]:
-            lines.append(("  … --rows shows more", "", ""))
+            lines.append(("  … increase --rows to see more", "", ""))
     console.print()
-    print_rows(["What became of them", *names], lines)
+    print_rows(["Resulting state", *names], lines)
     if outcome["more_keys"]:
-        console.print(f"and {outcome['more_keys']} rows in further tables")
+        console.print(f"and {outcome['more_keys']} rows in other tables")
     if not outcome["parts"]:
-        console.print("agents, objects and what modules keep are the same")
+        console.print("agents, objects and module state are identical")
 
 
 # The title of each part of the state, by key prefix. The placeholders take the remaining segments of the key.
@@ -156,16 +163,17 @@ def _print_fork_comparison(
     """Print the comparison of two worlds that were forked from a common origin."""
     titles = _choose_titles(comparison.worlds, sources)
     origin, (first_title, second_title) = comparison.origin, titles
-    pairs: list[tuple[str, object]] = [("the same up to", f"{origin.world_id}, height {origin.height}")]
+    pairs: list[tuple[str, object]] = [("identical up to", f"{origin.world_id}, height {origin.height}")]
     if origin.world_id in comparison.worlds:
-        pairs = [("the same up to", f"{pairs[0][1]}, state root {origin.state_root}")]
+        pairs = [("identical up to", f"{pairs[0][1]}, state root {origin.state_root}")]
     elif not comparison.other_keys:  # Without the origin world, we cannot tell whether its agents had the same keys.
         message = (
-            f"state root {origin.state_root}; {origin.world_id} has another one if a program gave its agents new keys"
+            f"state root {origin.state_root};"
+            f" the state root of {origin.world_id} differs if an in-process fork gave the agents new keys"
         )
-        pairs.append(("both begin with", message))
+        pairs.append(("both start from", message))
     if comparison.other_keys:
-        pairs.append(("but for", "the keys of agents, as in a program"))
+        pairs.append(("except for", "the agents' keys, which an in-process fork replaces"))
     for name, rules in zip(titles, comparison.modules, strict=True):
         if rules:
             pairs.append((f"new rules of {name}", ", ".join(rules)))
@@ -174,14 +182,17 @@ def _print_fork_comparison(
             f"{name} is {pair[0]} in {first_title} and {pair[1]} in {second_title}" for name, pair in values.items()
         )
         pairs.append(
-            ("rules differ only in" if comparison.only_parameters else "rules differ, also in", f"{module}: {message}")
+            (
+                "rules differ only in" if comparison.only_parameters else "rule differences include",
+                f"{module}: {message}",
+            )
         )
-    pairs.append(("alike since then", f"{comparison.alike} actions, with what came of them"))
+    pairs.append(("identical since then", f"{comparison.alike} actions and their results"))
     for name, diverging_action in zip(titles, comparison.parted or (), strict=False):
         action = diverging_action.as_dict()
         description = f"{action['actor_id']} {action['kind']} {value_text(action['payload'], limit=66)}"
-        pairs.append((f"then {name}", f"height {action['height']}: {description}: {outcome_text(action)}"))
-    print_pairs("Two futures" if comparison.parted else "Two futures, the same so far", pairs)
+        pairs.append((f"next in {name}", f"height {action['height']}: {description}: {outcome_text(action)}"))
+    print_pairs("The forks diverge" if comparison.parted else "The forks are identical so far", pairs)
     _print_outcome(outcome, titles)
 
 
@@ -189,36 +200,41 @@ def _print_comparison(comparison: Comparison, names: tuple[str, str], outcome: d
     """Print the comparison of two sources of the same world."""
     divergence = comparison.divergence
     if divergence is None:
-        console.print(f"The same up to height {comparison.agreed} (heights compared: {comparison.probes})")
+        console.print(
+            f"The sources are identical up to height {comparison.agreed} (heights compared: {comparison.probes})"
+        )
         return
     pairs: list[tuple[str, object]] = [
-        ("the same up to", f"height {comparison.agreed}, block {divergence.parent_hash}"),
-        ("one", f"{names[0]}: block {divergence.block_hashes[0]}, state root {divergence.state_roots[0]}"),
-        ("the other", f"{names[1]}: block {divergence.block_hashes[1]}, state root {divergence.state_roots[1]}"),
+        ("identical up to", f"height {comparison.agreed}, block {divergence.parent_hash}"),
+        ("first source", f"{names[0]}: block {divergence.block_hashes[0]}, state root {divergence.state_roots[0]}"),
+        ("second source", f"{names[1]}: block {divergence.block_hashes[1]}, state root {divergence.state_roots[1]}"),
         ("fields that differ", ", ".join(divergence.fields)),
         ("first action", _describe_first_difference(divergence)),
     ]
     pairs += [
-        (f"executed: {name}", _describe_verdict(verdict))
-        for name, verdict in zip(("one", "the other"), divergence.verdicts, strict=False)
+        (f"replay of {name}", _describe_verdict(verdict))
+        for name, verdict in zip(("first source", "second source"), divergence.verdicts, strict=False)
     ]
     search_note = f"found by comparing {comparison.probes} of {comparison.compared} heights"
-    title = f"They part at height {divergence.height} ({search_note})"
+    title = f"The sources diverge at height {divergence.height} ({search_note})"
     print_pairs(title, pairs)
-    _print_outcome(outcome, ("one", "the other"))
+    _print_outcome(outcome, ("first source", "second source"))
 
 
 def _describe_first_difference(divergence: Divergence) -> str:
     """Describe the first difference between the actions, or their results, of two diverging blocks."""
     if divergence.position >= 0:
         first, second = (action or "nothing" for action in divergence.actions)
-        return f"the batches differ from position {divergence.position} on: one has {first}, the other {second}"
+        return (
+            f"the batches first differ at position {divergence.position}:"
+            f" the first source has {first}, the second has {second}"
+        )
     if divergence.difference is not None:
         return str(divergence.difference)
-    return "the batches are the same; the sources do not show their journals and receipts, or these are the same too"
+    return "the batches are identical, and the journals and receipts are either identical or not available"
 
 
 def _describe_verdict(verdict: Verdict) -> str:
     if verdict.right:
-        return "right: execution and the quorum's certificate agree"
+        return "correct: the replay matches the quorum certificate"
     return verdict.error if verdict.difference is None else f"{verdict.error}; {verdict.difference}"

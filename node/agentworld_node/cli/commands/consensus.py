@@ -16,7 +16,7 @@ from agentworld_node.cli.output import console, print_pairs, print_rows
 
 REQUEST_TIMEOUT_SECONDS = 5.0
 
-consensus_app = command_group("consensus", "See how the next block is decided.")
+consensus_app = command_group("consensus", "Show the state of the current consensus round.")
 
 
 @command(consensus_app, "status")
@@ -43,13 +43,15 @@ def _print_status(status: Mapping[str, Any]) -> None:
         style, label = "yellow", "deciding"
     waited = f" (for {_format_seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
     console.print(f"[{style}]{label}[/] {escape(verdict['message'])}{waited}")
-    print_pairs(f"World {status['world_id']} as {status['node_id']} sees it", _status_pairs(status))
+    print_pairs(f"World {status['world_id']}, as seen by {status['node_id']}", _status_pairs(status))
     if status["validators"]:
         rows = [_validator_row(item) for item in status["validators"]]
-        print_rows(["Validator", "Weight", "In touch", "Prevote", "Precommit"], rows)
+        print_rows(["Validator", "Weight", "Reachable", "Prevote", "Precommit"], rows)
     if not status["votes"]:
         validator_ids = ", ".join(item["validator_id"] for item in status["validators"])
-        console.print(f"{status['node_id']} does not vote; what a validator sees, it says itself: {validator_ids}")
+        console.print(
+            f"{status['node_id']} does not vote; for a validator's own view, query it directly: {validator_ids}"
+        )
 
 
 def _format_seconds(milliseconds: int | None) -> str:
@@ -64,9 +66,9 @@ def _status_pairs(status: Mapping[str, Any]) -> list[tuple[str, object]]:
     pairs: list[tuple[str, object]] = [
         ("head", f"{head['height']}, committed {since}" if head["height"] else "none yet")
     ]
-    pairs.append(("waiting actions", status["pool"]["actions"]))
-    in_turn = "none: the validators propose in turn"
-    pairs.append(("writer lease", in_turn if status.get("leaseless") else _describe_lease(status["lease"])))
+    pairs.append(("pending actions", status["pool"]["actions"]))
+    in_turn = "none (the validators take turns proposing)"
+    pairs.append(("leader lease", in_turn if status.get("leaseless") else _describe_lease(status["lease"])))
     if status["height"] is None or status["verdict"]["state"] == IDLE:  # No round is in progress.
         return pairs
     round_, quorum = status["round"], status["quorum"]
@@ -89,18 +91,18 @@ def _status_pairs(status: Mapping[str, Any]) -> list[tuple[str, object]]:
 
 def _describe_proposer(status: Mapping[str, Any]) -> str:
     if status["proposer"] is None:
-        return "not known here"
+        return "unknown to this node"
     if status["may_propose"] != status["proposer"]:
-        return f"{status['proposer']} (its lease is over)"
-    return f"{status['proposer']}{' (the validators propose in turn)' if status['in_turn'] else ''}"
+        return f"{status['proposer']} (its lease has expired)"
+    return f"{status['proposer']}{' (the validators take turns proposing)' if status['in_turn'] else ''}"
 
 
 def _describe_lease(lease: Mapping[str, Any] | None) -> str:
     if lease is None:
         return "not seen by this node"
-    store_note = "" if lease["store_answers"] else "; its store does not answer"
+    store_note = "" if lease["store_answers"] else "; the lease store is not responding"
     if lease["holder"] is None:
-        return f"nobody for {_format_seconds(lease['unchanged_ms'])} (term {lease['term']}){store_note}"
+        return f"no leader for {_format_seconds(lease['unchanged_ms'])} (term {lease['term']}){store_note}"
     remaining = f"{_format_seconds(lease['expires_in_ms'])} left unless renewed"
     duration = _format_seconds(lease["unchanged_ms"])
     return f"{lease['holder']} (term {lease['term']}) for {duration}, {remaining}{store_note}"
@@ -124,4 +126,4 @@ def _validator_row(validator: Mapping[str, Any]) -> list[object]:
 def _format_vote(vote: Mapping[str, Any] | None) -> str:
     if vote is None:
         return "-"
-    return "for none" if vote["block_hash"] is None else str(vote["block_hash"])
+    return "no block" if vote["block_hash"] is None else str(vote["block_hash"])

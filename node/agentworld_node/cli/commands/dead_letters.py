@@ -20,14 +20,20 @@ from agentworld_node.cli.output import console, errors, format_time, print_pairs
 PAGE_SIZE = 256
 MAX_LETTERS_PER_COMMAND = 1024
 """The maximum number of dead letters that one signed command can name."""
-Numbers = Annotated[list[int], typer.Argument(help="Numbers of letters, from `dead-letters list`.", metavar="NUMBER")]
-letters_app = command_group("dead-letters", "Alerts that no sink took: see them, send them again, drop them.")
+Numbers = Annotated[
+    list[int], typer.Argument(help="Dead letter numbers, as shown by `dead-letters list`.", metavar="NUMBER")
+]
+letters_app = command_group(
+    "dead-letters", "List, replay and delete dead letters, which are alerts that could not be delivered."
+)
 
 
 @command(letters_app, "list")
 async def list_letters(
-    count: Annotated[int, typer.Option("--count", "-n", min=1, help="At most this many of each node.")] = 64,
-    after: Annotated[int, typer.Option("--after", min=0, help="Begin behind the letter of this number.")] = 0,
+    count: Annotated[
+        int, typer.Option("--count", "-n", min=1, help="Maximum number of dead letters to list per node.")
+    ] = 64,
+    after: Annotated[int, typer.Option("--after", min=0, help="List only the dead letters after this number.")] = 0,
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -40,13 +46,15 @@ async def list_letters(
             all_letters += [{"node_id": status.node_id, **letter} for letter in letters[:count]]
             if len(letters) > count:
                 page_note = f"{count} of {status.alerts.dead} dead letters of {status.node_id}"
-                errors.print(f"[yellow]note[/] these are {page_note}; `--after {letters[-2]['number']}` shows the next")
-    columns = ["Validator", "Number", "Since", "Code", "About", "Sink", "Attempts", "Last answer"]
+                errors.print(
+                    f"[yellow]note[/] showing {page_note}; use `--after {letters[-2]['number']}` for the next page"
+                )
+    columns = ["Validator", "Number", "Since", "Code", "Node", "Sink", "Attempts", "Last error"]
     rows = [
         [
             *(letter["node_id"], letter["number"], format_time(letter["died_ms"])),
             *(letter["alert"]["code"], letter["alert"]["node_id"], letter["sink"]),
-            *(letter["attempts"], letter["error"] or "there was no room to wait"),
+            *(letter["attempts"], letter["error"] or "the queue was full"),
         ]
         for letter in all_letters
     ]
@@ -55,7 +63,7 @@ async def list_letters(
 
 @command(letters_app, "show")
 async def show_letter(
-    number: Annotated[int, typer.Argument(help="Number of a letter, from `dead-letters list`.", min=1)],
+    number: Annotated[int, typer.Argument(help="The dead letter's number, as shown by `dead-letters list`.", min=1)],
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -84,20 +92,24 @@ async def replay_letters(
     """Send dead letters again, with a fresh retry budget.
 
     Without numbers, each validator resends as many dead letters as fit into one replay run.
+
+    Examples:
+        agentworld dead-letters replay
+        agentworld dead-letters replay 3 4 --node aurora-0
     """
     urls = [await _single_validator_url(node, gateway)] if numbers else await validator_urls(node, gateway)
     count = sum(
         [(await send_alerts_command(url, key, action=REPLAY, letters=tuple(numbers)))["letters"] for url in urls]
     )
-    return Answer({"replayed": count}, lambda: console.print(f"{count} dead letters are sent again"))
+    return Answer({"replayed": count}, lambda: console.print(f"dead letters queued for redelivery: {count}"))
 
 
 @command(letters_app, "drop")
 async def drop_letters(
     numbers: Numbers = [],  # noqa: B006
-    everything: Annotated[bool, typer.Option("--all", help="Drop all dead letters of the node.")] = False,
+    everything: Annotated[bool, typer.Option("--all", help="Delete all dead letters of the node.")] = False,
     sink: Annotated[
-        str | None, typer.Option("--sink", help="Drop all that were for this sink.", metavar="NAME")
+        str | None, typer.Option("--sink", help="Delete all dead letters for this sink.", metavar="NAME")
     ] = None,
     key: NodeKey = None,
     node: Node = None,
@@ -105,8 +117,10 @@ async def drop_letters(
 ) -> Answer:
     """Permanently delete dead letters, selected by number, by --sink or with --all."""
     if [bool(numbers), everything, sink is not None].count(True) != 1:
-        remedy = "give their numbers, --sink or --all"
-        raise InvalidField("name letters, a sink, or all of them", field="NUMBER", remedy=remedy)
+        remedy = "specify either their numbers, --sink or --all"
+        raise InvalidField(
+            "the dead letters to delete must be selected in exactly one way", field="NUMBER", remedy=remedy
+        )
     url = await _single_validator_url(node, gateway)
     if sink is not None:
         async with GatewayClient(url) as client:
@@ -120,7 +134,7 @@ async def drop_letters(
     count = sum(
         [(await send_alerts_command(url, key, action=DROP, letters=selection))["letters"] for selection in selections]
     )
-    return Answer({"dropped": count}, lambda: console.print(f"{count} dead letters are deleted"))
+    return Answer({"dropped": count}, lambda: console.print(f"dead letters deleted: {count}"))
 
 
 async def _fetch_letters(
@@ -140,5 +154,5 @@ async def _single_validator_url(node: str | None, gateway: str) -> str:
     """
     urls = await validator_urls(node, gateway, include_unresponsive=True)
     if len(urls) != 1:
-        raise InvalidField("is required: each validator numbers its own letters", field="--node")
+        raise InvalidField("is required because each validator numbers its dead letters independently", field="--node")
     return urls[0]

@@ -98,15 +98,18 @@ _SHOWN_KINDS = ("module.emitted", "module.call_failed")
 async def dev(
     files: Annotated[
         list[Path],
-        typer.Argument(metavar="FILE…", help="Rules in Python, or modules with their manifests beside them."),
+        typer.Argument(metavar="FILE…", help="Python rules, or WebAssembly modules with their manifests next to them."),
     ],
     *,
     settings: Settings = None,
     fresh: Annotated[
-        bool, typer.Option("--fresh", help="Begin again: delete the past of the world that this command made.")
+        bool, typer.Option("--fresh", help="Start over: delete the history of the world that this command created.")
     ] = False,
     prune: Annotated[
-        bool, typer.Option("--prune", help="Deactivate modules that dev activated earlier and that have no FILE now.")
+        bool,
+        typer.Option(
+            "--prune", help="Deactivate modules that dev activated earlier and that no FILE defines any more."
+        ),
     ] = False,
     gateway: Annotated[
         str | None,
@@ -115,14 +118,15 @@ async def dev(
             "-g",
             envvar="AGENTWORLD_GATEWAY",
             metavar="URL",
-            help="Gateway of a world on this machine; default: the one on port 8080, else a world of its own.",
+            help="Gateway of a world on this machine. Default:"
+            " the world on port 8080, or else a dedicated development world.",
         ),
     ] = None,
     everything: Annotated[
-        bool, typer.Option("--all", help="Show all that happens, each time, also who moves where.")
+        bool, typer.Option("--all", help="Show every event, including repeated events and agent moves.")
     ] = False,
     quiet: Annotated[
-        bool, typer.Option("--quiet", help="Of what happens, show only where rules fail, so that links stay in sight.")
+        bool, typer.Option("--quiet", help="Show only rule failures, so that share links stay on the screen.")
     ] = False,
     share: Share = False,
     output: OutputOption = Output.table,
@@ -134,6 +138,10 @@ async def dev(
     are counted and summarized every ten seconds.
 
     Keys: space pauses and resumes the world, s runs one step, and + and - change the speed.
+
+    Examples:
+        agentworld dev lake.py
+        agentworld dev town.py --set TAX=20 --fresh
     """
     parameters = parse_parameters(files, settings)
     sources = [_WatchedFile(file, parameters.get(file)) for file in files]
@@ -165,9 +173,7 @@ async def dev(
             jobs.append(handle_time_keys(address, world_outlives=not world_task))
         await _run_until_stopped(jobs, world_task)
     if world_task is None:
-        _print_message(
-            output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force"
-        )
+        _print_message(output, {"gateway": address}, f"the world at {address} keeps running with the active rules")
 
 
 async def _run_until_stopped(jobs: Sequence[Coroutine[Any, Any, Any]], world_task: asyncio.Task[None] | None) -> None:
@@ -227,8 +233,8 @@ def _reset_dev_world(world_dir: Path, gateway: str | None) -> None:
     Raises InvalidField if ``gateway`` is set, which means that the command targets a running world.
     """
     if gateway is not None:
-        remedy = "end the other `agentworld dev` first" if is_running(world_dir) else "leave --fresh out"
-        raise InvalidField(f"the rules are for the world at {gateway}, which runs", field="--fresh", remedy=remedy)
+        remedy = "stop the other `agentworld dev` first" if is_running(world_dir) else "omit --fresh"
+        raise InvalidField(f"cannot reset the world at {gateway} because it is running", field="--fresh", remedy=remedy)
     if world_dir.exists():
         clear_world(world_dir)
 
@@ -252,7 +258,7 @@ async def _run_dev_world(
     supervisor = Supervisor(world_dir, port=port)
     for notice in migration_notices(world_dir):
         _print_message(output, {"notice": notice}, notice)
-    message = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {world_dir}"
+    message = f"starting world {name}; it runs until Ctrl-C and stores its data in {world_dir}"
     _print_message(output, {"world": name, "data": str(world_dir)}, message)
     supervisor_task = asyncio.create_task(
         supervisor.run(
@@ -262,21 +268,21 @@ async def _run_dev_world(
     try:
         while not supervisor.state.is_up and not supervisor_task.done():
             if supervisor.state.blocker:
-                raise NotAvailable(f"the world does not run: {supervisor.state.blocker}")
+                raise NotAvailable(f"the world cannot start: {supervisor.state.blocker}")
             await asyncio.sleep(POLL_SECONDS)
         if supervisor_task.done():
             await supervisor_task
-            raise NotAvailable("the world was stopped while it started")
+            raise NotAvailable("the world was stopped during startup")
         gateway = supervisor.state.gateway
-        _print_message(output, {"gateway": gateway}, f"see the world in a browser: {gateway}")
+        _print_message(output, {"gateway": gateway}, f"open the web UI: {gateway}")
         yield gateway, supervisor_task
     finally:
         supervisor.stop()
         await supervisor_task
         resume_command = shlex.join(["agentworld", "dev", *map(str, files), *options])
         message = (
-            f"the world {name} has stopped; go on where it was: {resume_command}\n"
-            f"keep it running: agentworld up --detach {world_arguments(world_dir)}"
+            f"world {name} has stopped; to resume: {resume_command}\n"
+            f"to run it in the background: agentworld up --detach {world_arguments(world_dir)}"
         )
         _print_message(output, {"world": name, "stopped": True}, message)
 
@@ -289,13 +295,13 @@ async def _open_session(gateway: str, name: str, output: Output) -> AsyncIterato
     """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
-        dev_world_hint = "leave --gateway out for a world of your own"
+        dev_world_hint = "omit --gateway to use a development world"
         if world_dir_for_gateway(gateway) is None:
-            message = "the governance key of the world there is not on this machine"
+            message = "the governance key of that world is not on this machine"
             remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
             raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
         if directory.governance_threshold > 1:
-            message = f"{directory.governance_threshold} governance keys must sign each change of this world"
+            message = f"{directory.governance_threshold} governance keys must sign every change to this world"
             remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
             raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
         client.patience = GATEWAY_TIMEOUT_SECONDS  # Validating a module's code takes a while on a slow machine.
@@ -314,7 +320,7 @@ class _WatchedFile:
 
     def __init__(self, file: Path, parameters: Mapping[str, object] | None):
         if not file.is_file():
-            remedy = f"give its path, or go to its folder; this is {Path.cwd()}"
+            remedy = f"check the path; the current directory is {Path.cwd()}"
             raise NotFound("there is no such file", field="FILE", value=file, remedy=remedy)
         self.file = file
         self.parameters = parameters
@@ -353,7 +359,7 @@ class _DevSession:
                 await self._reload(source)
                 source.was_tried = True
             elif source.saves.was_deleted:
-                message = f"{source.file} is gone or empty; its rules stay active until it has new ones"
+                message = f"{source.file} is missing or empty; its rules stay active until you save new rules"
                 _print_message(self._output, {"file": str(source.file), "gone": True}, message)
                 source.was_tried = True
         module_ids = {source.module_id for source in sources}
@@ -378,7 +384,9 @@ class _DevSession:
         name, document = f"{module.module_id} {module.version}", dataclasses.asdict(module)
         if module.from_dev and prune:
             await self._governor.deactivate(module.module_id, reason="agentworld dev --prune", approver=self._approver)
-            _print_message(self._output, {"deactivated": document}, f"{name} is deactivated; its state and rows stay")
+            _print_message(
+                self._output, {"deactivated": document}, f"{name} was deactivated; its state and rows are kept"
+            )
             return
         if module.from_dev:
             remedy = "to deactivate it, run dev again with --prune"
@@ -455,13 +463,13 @@ class _DevSession:
                 source.saves.report_again()
             print_error(error, self._output)
             if source.active_label and self._output is not Output.json:
-                console.print(f"{source.active_label} stays in force", style="dim")
+                console.print(f"{source.active_label} stays active", style="dim")
             return
         module_id = source.module_id = str(module.manifest["module_id"])
         is_first = not source.active_label
         source.active_label = f"{module_id} {version}"
         seconds = round(time.monotonic() - started_at, 1)
-        message = f"{source.active_label} is in force"
+        message = f"{source.active_label} is active"
         if height is not None:
             message += f" since height {height} ({seconds} s)"
         self.flush_repeat_counts()
@@ -491,7 +499,7 @@ class _DevSession:
             return
         stored = await read_record(self._client, ModuleStateRecord, source.module_id)
         if stored is not None and stored.state != initial_state(module.code):
-            console.print(f"{source.module_id} goes on with the state that it has; --fresh begins again", style="dim")
+            console.print(f"{source.module_id} keeps its current state; use --fresh to start over", style="dim")
         source.start = start
 
     async def _activate(self, module: ModuleFile) -> tuple[str, int | None]:

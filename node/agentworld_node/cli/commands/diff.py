@@ -18,11 +18,13 @@ from agentworld_node.cli.world_sources import open_source
 
 @command(app)
 async def diff(
-    start: Annotated[int, typer.Argument(metavar="HEIGHT", min=0, help="The state after this height; 0: the genesis.")],
-    end: Annotated[int, typer.Argument(metavar="HEIGHT", min=0, help="The state to compare it with.")],
+    start: Annotated[
+        int, typer.Argument(metavar="HEIGHT", min=0, help="The height to compare from. 0 is the genesis.")
+    ],
+    end: Annotated[int, typer.Argument(metavar="HEIGHT", min=0, help="The height to compare to.")],
     *,
     everything: Annotated[
-        bool, typer.Option("--all", help="Also show counters and used nonces (JSON always has them).")
+        bool, typer.Option("--all", help="Also show counters and used nonces (JSON output always includes them).")
     ] = False,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
@@ -32,6 +34,10 @@ async def diff(
 
     The source is not trusted: both states are rebuilt from the journals, and their hashes, certificates and state roots
     are verified. If the verification fails, the command names the first invalid height and exits with code 4.
+
+    Examples:
+        agentworld diff 0 100
+        agentworld diff 10 20 --source world.tar
     """
     async with open_source(source or gateway) as world_source:
         genesis = await check_trusted(world_source, genesis_hash)
@@ -42,12 +48,12 @@ async def diff(
         shown = [item for item in changes.keys if everything or item.group not in ("meta", "near", "nonce", "rows")]
         console.print(f"[bold]Height {start} to {end}[/]: state root {changes.from_root} to {changes.to_root}")
         if shown:
-            columns = ["", "Key", "What", "Events", "Last event", "Height", "Action"]
+            columns = ["", "Key", "Change", "Events", "Last event", "Height", "Action"]
             print_rows(columns, [_change_row(item) for item in shown])
         elif not changes.keys:
             console.print("nothing changed")
         if hidden := len(changes.keys) - len(shown):
-            console.print(f"[dim]and {hidden} keys of counters and used nonces; --all shows them[/]")
+            console.print(f"[dim]and {hidden} keys for counters and used nonces; use --all to show them[/]")
 
     return Answer(changes.as_dict(), print_text)
 

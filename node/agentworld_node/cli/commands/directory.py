@@ -30,17 +30,23 @@ from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.world_sources import open_source
 from agentworld_node.util.input_files import read_file
 
-directory_app = command_group("directory", "Who may sign, epoch by epoch, proven from the genesis on.")
+directory_app = command_group(
+    "directory", "Show, verify and restore the membership directory, the signed list of validators and their keys."
+)
 
 INCLUSION_TIMEOUT_SECONDS = 60.0
 POLL_SECONDS = 0.5
 
-Epoch = Annotated[int, typer.Argument(metavar="EPOCH", min=1)]
+Epoch = Annotated[
+    int, typer.Argument(metavar="EPOCH", min=1, help="An epoch (version number) of the membership directory.")
+]
 
 
 @command(directory_app)
 async def show(
-    epoch: Annotated[int | None, typer.Argument(metavar="[EPOCH]", min=1, help="Default: the newest.")] = None,
+    epoch: Annotated[
+        int | None, typer.Argument(metavar="EPOCH", min=1, help="The epoch to show. Default: the latest.")
+    ] = None,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -81,13 +87,15 @@ async def diff(
     differences = diff_directories(_find_epoch(chain, first).directory, _find_epoch(chain, second).directory)
     rows = [list(item.values()) for item in differences]
     return Answer(
-        differences, lambda: print_rows(["What", f"Epoch {first}", f"Epoch {second}"], rows, empty="nothing differs")
+        differences, lambda: print_rows(["Item", f"Epoch {first}", f"Epoch {second}"], rows, empty="no differences")
     )
 
 
 @command(directory_app)
 async def verify(
-    height: Annotated[int | None, typer.Option("--height", min=1, help="Default: the newest.")] = None,
+    height: Annotated[
+        int | None, typer.Option("--height", min=1, help="The height to verify. Default: the latest.")
+    ] = None,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -101,17 +109,23 @@ async def verify(
     verified_height = max(chain.height, 1)
     scheduled = chain.scheduled_at(verified_height)
     proof = [
-        f"the genesis is {report.genesis_hash}" + ("" if genesis_hash else ", as it is there; pin it: --genesis-hash"),
-        f"governance signed every directory from the genesis to epoch {scheduled.directory.epoch}",
+        f"the genesis is {report.genesis_hash}"
+        + ("" if genesis_hash else ", as reported by the source; pin it with --genesis-hash"),
+        f"the governance keys signed every membership directory from the genesis to epoch {scheduled.directory.epoch}",
     ]
     if report.signers:
         signers = ", ".join(report.signers)
-        proof.append(f"a quorum signed each block from {report.from_height} to {verified_height}; this one: {signers}")
+        proof.append(
+            f"a quorum signed each block from {report.from_height} to {verified_height}; signers of this block:"
+            f" {signers}"
+        )
     if report.from_height > 1:
-        proof.append(f"a quorum signed the state after block {report.from_height - 1}, which names the epochs before")
+        proof.append(
+            f"a quorum signed the state after block {report.from_height - 1}, which records the earlier epochs"
+        )
 
     def print_text() -> None:
-        console.print(f"At height {verified_height} these could sign:")
+        console.print(f"Validators that could sign at height {verified_height}:")
         _print_directory(scheduled)
         for sentence in proof:
             console.print(f"[green]checked[/] {sentence}")
@@ -125,7 +139,10 @@ async def verify(
 @command(directory_app)
 async def restore(
     source: Annotated[
-        str, typer.Argument(metavar="SOURCE", help="File of a directory, archive, data folder, or address of a node.")
+        str,
+        typer.Argument(
+            metavar="SOURCE", help="A membership directory file, an archive, a data directory or a node URL."
+        ),
     ],
     genesis_hash: GenesisHash = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -133,7 +150,7 @@ async def restore(
     """Restore epochs of the membership directory that a world has lost, from any copy.
 
     Nodes accept only the next epoch in sequence, and only with valid governance signatures. Exits with code 1 if an
-    epoch is refused; the output and the node's audit log give the reason.
+    epoch is rejected; the output and the node's audit log give the reason.
     """
     rows: list[dict[str, Any]] = []
     async with GatewayClient(gateway) as client:
@@ -191,8 +208,12 @@ async def _submit_directory(client: GatewayClient, directory: Directory, *, wait
         if not wait or status != "waiting":
             return status
         if time.monotonic() >= deadline:
-            message = f"epoch {directory.epoch} waits for a block"
-            raise TimedOut(message, field="SOURCE", remedy="see why the world does not move, then run this again")
+            message = f"timed out waiting for a block to include epoch {directory.epoch}"
+            raise TimedOut(
+                message,
+                field="SOURCE",
+                remedy="find out why the world is not producing blocks, then run this command again",
+            )
         await asyncio.sleep(POLL_SECONDS)
 
 
@@ -218,7 +239,7 @@ def _find_epoch(chain: ChainLinks, epoch: int) -> ScheduledDirectory:
         if scheduled.directory.epoch == epoch:
             return scheduled
     latest_epoch = chain.directories[-1].directory.epoch
-    raise NotFound(f"the newest epoch is {latest_epoch}", field="EPOCH", value=epoch)
+    raise NotFound(f"does not exist; the latest epoch is {latest_epoch}", field="EPOCH", value=epoch)
 
 
 def _directory_document(scheduled: ScheduledDirectory) -> dict[str, Any]:
@@ -236,15 +257,15 @@ def _print_directory(scheduled: ScheduledDirectory) -> None:
         f"Epoch {directory.epoch}",
         [
             ("hash", scheduled.directory_hash),
-            ("in force from", f"height {scheduled.effective_height}"),
+            ("active from", f"height {scheduled.effective_height}"),
             ("quorum", f"weight {quorum_weight(directory)} of {total_weight(directory)} ({directory.fault_model})"),
             ("governance keys", ", ".join(key.key_id for key in directory.governance)),
-            ("of which must sign", directory.governance_threshold),
+            ("signatures required", directory.governance_threshold),
             ("signed by", ", ".join(item.key_id for item in directory.signatures)),
             ("revoked keys", ", ".join(item.key_id for item in directory.revoked) or None),
-            ("rules of actions", directory.rules or "as before"),
+            ("protocol version", directory.rules or "unchanged"),
             ("reason", directory.reason),
         ],
     )
     rows = [(member.member_id, member.weight, key.key_id) for member in directory.members for key in member.keys]
-    print_rows(["Member", "Weight", "Key id"], rows)
+    print_rows(["Member", "Weight", "Key ID"], rows)

@@ -17,19 +17,25 @@ from agentworld_node.supervisor.waiting import stop_world
 
 @command(app)
 async def down(
-    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
+    world: Annotated[
+        str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
+    ] = None,
     data: Data = None,
 ) -> Answer:
     """Stop a world that runs on this machine.
 
     Its data is kept, and `agentworld up` resumes it.
+
+    Examples:
+        agentworld down
+        agentworld down aurora
     """
     world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
     if not await stop_world(world_dir):
-        message = "stopped; its folder had been deleted, so nothing is left of that world"
+        message = "stopped; the world's data directory had been deleted, so none of its data remains"
     if bucket_problem := _incomplete_backup_warning(world_dir):
-        message = f"{message}\nkeep its folder: {bucket_problem}"
+        message = f"{message}\nkeep the data directory: {bucket_problem}"
     return Answer(
         {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}, lambda: print_line(message)
     )

@@ -25,7 +25,7 @@ from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.util.input_files import decode_argument
 
 effect_app = command_group(
-    "effect", "Effects: what modules ask for outside of the world; a signed receipt settles each of them once."
+    "effect", "List and settle effects, which are operations outside the world that modules request."
 )
 
 EffectNumber = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the effect.")]
@@ -39,7 +39,7 @@ async def list_effects(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     columns = ["N", "Kind", "Module", "Capability", "Since height", "Until height"]
     names = ("intent", "kind", "module_id", "cap_ref", "tick", "expires_tick")
     rows = [[item[name] or None for name in names] for item in pending]
-    return Answer({"effects": pending}, lambda: print_rows(columns, rows, empty="no effect waits for a receipt"))
+    return Answer({"effects": pending}, lambda: print_rows(columns, rows, empty="there are no pending effects"))
 
 
 @command(effect_app)
@@ -63,7 +63,9 @@ async def settle(
     number: EffectNumber,
     receipt: Annotated[
         str,
-        typer.Argument(metavar="RECEIPT", help='JSON: {"status": "done" or "failed", "result": …}; also cost_cents.'),
+        typer.Argument(
+            metavar="RECEIPT", help='A JSON object with status ("done" or "failed"), result, and optionally cost_cents.'
+        ),
     ],
     *,
     key: Annotated[
@@ -72,8 +74,8 @@ async def settle(
             "--key",
             "-k",
             metavar="FILE",
-            help="The key file that signs: of the capability's signers, or of governance, which in a shared world is"
-            f" that of an administrator. {KEY_OPTIONAL_HELP}",
+            help="Private key file of one of the capability's signers, or a governance key. In a shared world, use"
+            f" an administrator's key instead of a governance key. {KEY_OPTIONAL_HELP}",
         ),
     ] = None,
     agent: AgentOption = None,
@@ -82,6 +84,9 @@ async def settle(
     """Sign the outcome of an effect, and submit it to the ledger for the module that requested it.
 
     Each effect can be settled only once.
+
+    Examples:
+        agentworld effect settle 1 '{"status": "done", "result": "sent"}' --key worker.pem
     """
     outcome = _parse_receipt(receipt)
     if key is None:
@@ -96,7 +101,7 @@ async def settle(
     status, height, action_id = outcome["status"], action_receipt["height"], action_receipt["action_id"]
     return Answer(
         {"intent": number, "status": status, "height": height, "action_id": action_id},
-        lambda: console.print(f"Effect {number} is settled as {status} at height {height} by action {action_id}"),
+        lambda: console.print(f"Effect {number} was settled as {status} at height {height} by action {action_id}"),
     )
 
 
@@ -107,8 +112,10 @@ def _parse_receipt(text: str) -> dict[str, Any]:
     """
     fields: Value = parse(decode_argument(text, field="RECEIPT"), field="RECEIPT")
     if not isinstance(fields, dict) or not {"status", "result"} <= fields.keys() <= {"status", "result", "cost_cents"}:
-        raise InvalidField("must be an object of status, result and maybe cost_cents", field="RECEIPT", value=text)
+        raise InvalidField(
+            "must be an object with status, result and optionally cost_cents", field="RECEIPT", value=text
+        )
     cost = fields.get("cost_cents")
     if cost is not None and (type(cost) is not int or cost < 0):
-        raise InvalidField("must be a whole number from 0", field="RECEIPT.cost_cents", value=cost)
+        raise InvalidField("must be a non-negative integer", field="RECEIPT.cost_cents", value=cost)
     return {"status": str(fields["status"]), "result": fields["result"], "cost_cents": cost}

@@ -36,15 +36,17 @@ class TableFormat(StrEnum):
 async def events(
     kinds: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KIND", help="Such as lake.caught or agent.*; default: all that matter."),
+        typer.Argument(
+            metavar="KIND", help="Event kinds, such as lake.caught or agent.*. Default: all except bookkeeping events."
+        ),
     ] = None,
     *,
     start: Annotated[int, typer.Option("--from", min=1, help="First height.")] = 1,
-    to: Annotated[str, typer.Option("--to", metavar="HEIGHT", help="Last height; HEAD is the newest block.")] = "HEAD",
+    to: Annotated[str, typer.Option("--to", metavar="HEIGHT", help="Last height; HEAD is the latest block.")] = "HEAD",
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: Annotated[
         TableFormat,
-        typer.Option("--output", "-o", help="A table, the same for Excel, or a JSON object a line."),
+        typer.Option("--output", "-o", help="Output format: CSV, CSV for Excel, or JSON Lines."),
     ] = TableFormat.csv,
 ) -> None:
     """Print past events as a table for a spreadsheet or notebook, and exit.
@@ -54,6 +56,10 @@ async def events(
 
     In CSV, control characters are escaped, and text that a spreadsheet would evaluate as a formula is prefixed with an
     apostrophe. JSON output contains all text unchanged.
+
+    Examples:
+        agentworld events > events.csv
+        agentworld events 'agent.*' --from 100 -o json
     """
     is_head = to.upper() == "HEAD"
     if not is_head and not (to.isascii() and to.isdecimal() and start <= int(to) < 2**63):
@@ -62,7 +68,7 @@ async def events(
         all_rows = await client.table(kinds or "*", start=start, to=None if is_head else int(to))
     rows = [row for row in all_rows if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
     if not rows:
-        errors.print("[dim]nothing like this has happened in these blocks[/]")
+        errors.print("[dim]no matching events in these blocks[/]")
     if output is TableFormat.json:
         for row in rows:
             print_json(row)

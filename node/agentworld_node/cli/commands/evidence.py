@@ -31,7 +31,9 @@ from agentworld_node.cli.output import print_pairs, print_rows
 from agentworld_node.cli.world_sources import open_source
 from agentworld_node.util.input_files import read_file
 
-evidence_app = command_group("evidence", "Proofs that a validator voted twice.")
+evidence_app = command_group(
+    "evidence", "List and verify proofs of equivocation, which show that a validator voted twice."
+)
 
 
 @command(evidence_app, "list")
@@ -39,7 +41,7 @@ async def list_evidence(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the equivocation proofs that a node has stored."""
     async with GatewayClient(gateway) as client:
         summaries = [_summarize_proof(item) for item in (await client.evidence()).items]
-    columns = ["Validator", "Height", "Round", "Phase", "One vote", "Other vote", "Evidence"]
+    columns = ["Validator", "Height", "Round", "Phase", "First vote", "Second vote", "Evidence"]
     names = ("validator", "height", "round", "phase", "first", "second", "hash")
     rows = [[item[name] for name in names] for item in summaries]
     return Answer(summaries, lambda: print_rows(columns, rows, empty="no validator is known to have voted twice"))
@@ -47,9 +49,9 @@ async def list_evidence(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
 
 @command(evidence_app, "show")
 async def show_evidence(
-    evidence: Annotated[str, typer.Argument(help="Content id of the proof, or its first digits.", metavar="HASH")],
+    evidence: Annotated[str, typer.Argument(help="The hash of the proof, or a unique prefix of it.", metavar="HASH")],
     save: Annotated[
-        Path | None, typer.Option("--save", help="Write the proof with the world's directories to this file.")
+        Path | None, typer.Option("--save", help="Write the proof and the world's membership directories to this file.")
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -60,7 +62,7 @@ async def show_evidence(
     async with GatewayClient(gateway) as client:
         matching = [item for item in (await client.evidence()).items if evidence_id(item).startswith(evidence)]
         if len(matching) != 1:
-            message = "several proofs begin with these digits" if matching else "the node holds no such proof"
+            message = "matches more than one proof" if matching else "the node has no such proof"
             raise NotFound(message, field="HASH", value=evidence, remedy="see agentworld evidence list")
         summary = _summarize_proof(matching[0])
         if save is not None:
@@ -74,7 +76,8 @@ async def check_evidence(
     file: Annotated[
         Path,
         typer.Argument(
-            help="A file of `agentworld evidence show --save`, or evidence[].proof of a status; - is stdin."
+            help="A file written by `agentworld evidence show --save`, or a file with the value of"
+            " evidence[].proof from a status. Use - for standard input."
         ),
     ],
     genesis: Annotated[
@@ -83,19 +86,20 @@ async def check_evidence(
             "--genesis-hash",
             "--genesis",
             metavar="HASH",
-            help="Hash of the genesis you trust; without it any is taken.",
+            help="Hash of the trusted genesis. Without it, any genesis is accepted.",
         ),
     ] = None,
     public_key: Annotated[
         list[str] | None,
-        typer.Option(help="For a proof of a status: a public key of the validator, 64 hex digits; may be repeated."),
+        typer.Option(help="For a proof from a status: the validator's public key, as 64 hex digits. Can be repeated."),
     ] = None,
     source: Annotated[
         str | None,
         typer.Option(
             "--source",
             "-s",
-            help="For a proof of a status: an address, a data folder or an archive to read the directories from.",
+            help="For a proof from a status:"
+            " the node URL, data directory or archive to read the membership directories from.",
         ),
     ] = None,
 ) -> Answer:
@@ -105,6 +109,9 @@ async def check_evidence(
     proof copied from a status does not, so it needs either --source or the validator's --public-key.
 
     Exits with code 4 if the proof is invalid.
+
+    Examples:
+        agentworld evidence check proof.cbor --genesis-hash HASH
     """
     if genesis is not None:
         check_hash(genesis, field="--genesis-hash")
@@ -123,12 +130,12 @@ async def check_evidence(
         else:
             epoch = check_evidence_file(evidence, trusted_genesis=genesis).epoch
             genesis_origin = "file" if source is None else "source"
-            unpinned = "" if genesis else f"  (as the {genesis_origin} says; pin it with --genesis-hash)"
+            unpinned = "" if genesis else f"  (as reported by the {genesis_origin}; pin it with --genesis-hash)"
             summary |= {"epoch": epoch, "genesis": genesis_hash(evidence.genesis) + unpinned}
     except AgentWorldError as error:
         height = proof.first.height
-        raise VerificationFailed(f"nothing is proven: {error}", height=height, cause_code=error.code) from error
-    return _proof_answer("Proven: it voted twice", summary)
+        raise VerificationFailed(f"the proof is invalid: {error}", height=height, cause_code=error.code) from error
+    return _proof_answer("The proof is valid: the validator voted twice", summary)
 
 
 def _check_options(evidence: Equivocation | EvidenceFile, is_set: Mapping[str, bool]) -> None:
@@ -136,16 +143,18 @@ def _check_options(evidence: Equivocation | EvidenceFile, is_set: Mapping[str, b
     if isinstance(evidence, EvidenceFile):
         for option in ("--public-key", "--source"):
             if is_set[option]:
-                raise InvalidField("says nothing here: the file brings its own directories", field=option)
+                raise InvalidField(
+                    "cannot be used because the file contains its own membership directories", field=option
+                )
     elif is_set["--public-key"]:
         for option in ("--source", "--genesis-hash"):
             if is_set[option]:
-                raise InvalidField(f"says nothing beside {option}; give one of them", field="--public-key")
+                raise InvalidField(f"cannot be combined with {option}", field="--public-key")
     elif not is_set["--source"]:
         raise InvalidField(
-            "holds both signed messages and no keys",
+            "contains the two signed messages, but no keys to verify them with",
             field="FILE",
-            remedy="give --public-key of the validator, or --source to read the directories of its world",
+            remedy="pass the validator's --public-key, or --source to read the world's membership directories",
         )
 
 
@@ -164,7 +173,7 @@ def _summarize_proof(proof: Equivocation) -> dict[str, Any]:
 
 
 def _proof_answer(title: str, summary: dict[str, Any]) -> Answer:
-    shown = {**summary, "first": summary["first"] or "for none", "keys": ", ".join(summary["keys"])}
+    shown = {**summary, "first": summary["first"] or "no block", "keys": ", ".join(summary["keys"])}
     return Answer(summary, lambda: print_pairs(title, [(name.replace("_", " "), shown[name]) for name in shown]))
 
 
@@ -184,7 +193,7 @@ _TYPES_BY_SCHEMA: dict[int, type[Equivocation | EvidenceFile]] = {
     for kind in (Equivocation, EvidenceFile)
 }
 _PUBLIC_KEY = re.compile(r"[0-9a-f]{64}")
-_REMEDY = "give what a status holds in evidence[].proof, or a file of `agentworld evidence show --save`"
+_REMEDY = "pass the value of evidence[].proof from a status, or a file written by `agentworld evidence show --save`"
 
 
 def read_proof(path: Path) -> Equivocation | EvidenceFile:
@@ -203,14 +212,18 @@ def read_proof(path: Path) -> Equivocation | EvidenceFile:
     try:
         encoded = base64.b64decode("".join(text.split()), validate=True) if text else data
     except ValueError as error:
-        raise InvalidField(f"holds no proof, as base64: {error}", field="FILE", value=path, remedy=_REMEDY) from error
+        raise InvalidField(
+            f"does not contain a valid base64 proof: {error}", field="FILE", value=path, remedy=_REMEDY
+        ) from error
     kind = _TYPES_BY_SCHEMA.get(schema_number(encoded) or 0)
     if kind is None:
-        raise InvalidField("holds no proof", field="FILE", value=path, remedy=_REMEDY)
+        raise InvalidField("does not contain a proof", field="FILE", value=path, remedy=_REMEDY)
     try:
         return decode(kind, encoded, limit=FILE_LIMIT)
     except AgentWorldError as error:
-        raise InvalidField(f"holds no proof: {error}", field="FILE", value=path, remedy=_REMEDY) from error
+        raise InvalidField(
+            f"does not contain a valid proof: {error}", field="FILE", value=path, remedy=_REMEDY
+        ) from error
 
 
 async def with_directories(proof: Equivocation, source: WorldSource) -> EvidenceFile:
@@ -228,8 +241,8 @@ def parse_public_keys(texts: Sequence[str]) -> list[KeyEntry]:
     """Parse public keys of 64 hex digits each, or raise InvalidField."""
     for text in texts:
         if not _PUBLIC_KEY.fullmatch(text):
-            remedy = "give 64 hex digits, as status.publicKey of a MembershipKey has them"
-            raise InvalidField("is no public key", field="--public-key", value=text, remedy=remedy)
+            remedy = "pass 64 hex digits, as in status.publicKey of a MembershipKey"
+            raise InvalidField("is not a public key", field="--public-key", value=text, remedy=remedy)
     return [key_entry(bytes.fromhex(text), 1) for text in texts]
 
 
@@ -238,7 +251,7 @@ def verify_with_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
     key_ids = {key.key_id for key in keys}
     for signed in (proof.first, proof.second):
         if signed.key_id not in key_ids:
-            message = f"is the key of a {signed.SCHEMA_NAME}, and not one that was given"  # type: ignore[union-attr]
+            message = f"signed a {signed.SCHEMA_NAME}, but is not among the given keys"  # type: ignore[union-attr]
             remedy = "compare it with status.keys[].keyId of the MembershipKey"
             raise Unauthorized(message, field="key_id", value=signed.key_id, remedy=remedy)
     check_equivocation(proof, _build_stub_directory(proof, keys))

@@ -18,10 +18,10 @@ from agentworld_node.cli.world_sources import open_source
 
 @command(app)
 async def export(
-    file: Annotated[Path, typer.Argument(help="The archive to write; it must not exist.")],
+    file: Annotated[Path, typer.Argument(help="The archive to create. It must not exist yet.")],
     *,
     height: Annotated[
-        int | None, typer.Option("--to", "--height", min=0, help="Last height; default: the newest.")
+        int | None, typer.Option("--to", "--height", min=0, help="Last height to export. Default: the latest.")
     ] = None,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
@@ -31,6 +31,10 @@ async def export(
 
     Every block is replayed, so only a valid history is exported. The archive is a plain, reproducible tar file: the
     same blocks and certificates always give the same hash.
+
+    Examples:
+        agentworld export world.tar
+        agentworld export first-100.tar --to 100
     """
     async with open_source(source or gateway) as world_source:
         with progress_bar("exporting") as advance:

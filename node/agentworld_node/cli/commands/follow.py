@@ -23,16 +23,17 @@ from agentworld_node.cli.output import console, errors
 
 @command(app)
 async def follow(
-    start: Annotated[int | None, typer.Option("--from", min=1, help="First height; default: the newest block.")] = None,
+    start: Annotated[int | None, typer.Option("--from", min=1, help="First height. Default: the latest block.")] = None,
     count: Annotated[int | None, typer.Option("--count", "-n", min=1, help="Stop after this many blocks.")] = None,
     *,
-    to: Annotated[int | None, typer.Option("--to", min=1, help="Last height; default: there is none.")] = None,
-    no_follow: Annotated[bool, typer.Option("--no-follow", help="Stop after the newest block.")] = False,
+    to: Annotated[int | None, typer.Option("--to", min=1, help="Last height. Default: no limit.")] = None,
+    no_follow: Annotated[bool, typer.Option("--no-follow", help="Stop after the latest block.")] = False,
     agent: Annotated[
-        str | None, typer.Option("--agent", "-a", help="Only what this agent caused, or what names it.")
+        str | None, typer.Option("--agent", "-a", help="Show only events that this agent caused or that mention it.")
     ] = None,
     kinds: Annotated[
-        list[str] | None, typer.Option("--kind", help="Only events of this kind, such as agent.moved or module.*.")
+        list[str] | None,
+        typer.Option("--kind", help="Show only events of this kind, such as agent.moved or module.*. Can be repeated."),
     ] = None,
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: OutputOption = Output.table,
@@ -44,17 +45,21 @@ async def follow(
 
     With --agent or --kind, blocks without matching events are skipped and do not count toward --count. In scripts, use
     --no-follow or --to so that the command exits.
+
+    Examples:
+        agentworld follow
+        agentworld follow --from 1 --no-follow --agent ada
     """
     if to is not None and to < (start or 1):
-        raise InvalidField("is before --from", field="--to", value=to)
+        raise InvalidField("must not be less than --from", field="--to", value=to)
     event_filter = EventFilter(tuple(kinds or ()), agent and check_id(agent, field="--agent"))
     async with GatewayClient(",".join(gateways)) as client:
         head_height = (await client.status())["head"]["height"]
         first = start or max(head_height, 1)
         last = min(head_height, to or head_height) if no_follow else to
         if first > head_height:
-            notice = "no block has been committed yet" if head_height == 0 else f"the newest height is {head_height}"
-            waiting = "" if no_follow else f"; waiting for {first}"
+            notice = "no block has been committed yet" if head_height == 0 else f"the latest height is {head_height}"
+            waiting = "" if no_follow else f"; waiting for block {first}"
             errors.print(f"[dim]{notice}{waiting}[/]")
         printed = 0
         async for block in client.events(first, to=last, patience=math.inf, wanted=event_filter):

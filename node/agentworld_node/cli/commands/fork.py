@@ -45,7 +45,7 @@ async def fork(
     name: Annotated[str, typer.Option("--as", metavar="NAME", help="The name of the new world.")],
     height: Annotated[
         int | None,
-        typer.Option("--height", min=0, help="Go on after this block; default: the newest."),
+        typer.Option("--height", min=0, help="Fork from the state after this block. Default: the latest."),
     ] = None,
     module: Annotated[
         list[Path] | None,
@@ -53,7 +53,8 @@ async def fork(
             "--module",
             "-m",
             metavar="FILE",
-            help="Begin with other rules: in Python, or a module with its manifest beside it. May be repeated.",
+            help="Rules to add or replace in the fork:"
+            " a Python file, or a WebAssembly module with its manifest next to it. Can be repeated.",
         ),
     ] = None,
     settings: Settings = None,
@@ -65,13 +66,18 @@ async def fork(
     ] = None,
     filename: Annotated[
         list[Path] | None,
-        typer.Option("--file", "-f", metavar="FILE", help="The manifest of the Secret with the key of the bucket."),
+        typer.Option("--file", "-f", metavar="FILE", help="Manifest of the Secret with the bucket's credentials."),
     ] = None,
     region: Region = "",
     genesis_hash: GenesisHash = None,
     data: Annotated[
         Path | None,  # No envvar: if AGENTWORLD_DATA is set, it names the original world.
-        typer.Option("--data", "-d", metavar="FOLDER", help="Its folder; default: ~/.local/share/agentworld/NAME."),
+        typer.Option(
+            "--data",
+            "-d",
+            metavar="DIR",
+            help="Data directory of the new world. Default: ~/.local/share/agentworld/NAME.",
+        ),
     ] = None,
 ) -> Answer:
     """Create a new world on this machine that continues from any height of another world.
@@ -81,6 +87,10 @@ async def fork(
     verify`.
 
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
+
+    Examples:
+        agentworld fork --as experiment --height 100
+        agentworld fork --as high-tax --module town.py --set TAX=20
     """
     check_id(name, field="--as")
     parameters = parse_parameters(module or [], settings)
@@ -90,8 +100,8 @@ async def fork(
         async with _open_origin(source or gateway, bucket, filename or [], region, genesis_hash) as world_source:
             genesis = await check_trusted(world_source, genesis_hash)
             if genesis.world_id == name:
-                message = "is the name of the other world, and what agents sign for one would count in both"
-                raise InvalidField(message, field="--as", value=name, remedy="choose a name of its own")
+                message = "is the name of the original world, so actions signed for one world would be valid in both"
+                raise InvalidField(message, field="--as", value=name, remedy="choose a different name")
             with progress_bar("reading the journals") as advance:
                 chain = await chain_at(world_source, genesis, height, progress=advance)
         initial_state = export_fork_state(chain)
@@ -117,19 +127,19 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
     def print_text() -> None:
         pairs = [
             ("world", name),
-            ("goes on from", f"{chain.world_id}, height {chain.height}"),
-            ("genesis there", chain.genesis_hash),
+            ("forked from", f"{chain.world_id}, height {chain.height}"),
+            ("origin genesis", chain.genesis_hash),
             ("state root", chain.state_root),
         ]
         if modules:
             pairs.append(("new rules", ", ".join(modules)))
             if old_names:
-                pairs.append(("old rules", f"{old_names} (a file replaces the rules of its own name)"))
+                pairs.append(("kept rules", f"{old_names} (a file replaces only the module with the same name)"))
         pairs.append(("data", shlex.quote(str(world_dir))))
-        print_pairs("Another future", pairs)
+        print_pairs("Fork created", pairs)
         print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")
         manifests_path = shlex.quote(str(world_dir / EDITABLE_MANIFESTS))
-        print_line(f"change it while it runs: edit {manifests_path}, and `agentworld apply -f` it")
+        print_line(f"to change it while it runs, edit {manifests_path} and apply that file with `agentworld apply -f`")
 
     document = {
         "world": name,

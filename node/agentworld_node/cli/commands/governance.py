@@ -44,23 +44,35 @@ from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_
 from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.input_files import decode_argument, read_file
 
-governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
-prepare_app = command_group("prepare", "Write a document that governance is to sign.", within=governance_app)
+governance_app = command_group(
+    "governance", "Prepare, sign and submit membership changes and key revocations. Signing works offline."
+)
+prepare_app = command_group(
+    "prepare", "Create a document for the governance key holders to sign.", within=governance_app
+)
 
-Files = Annotated[list[Path], typer.Argument(metavar="FILE…", help="A document to sign, or several copies of one.")]
-Out = Annotated[Path | None, typer.Option("--out", help="The file to write; default: named after the document.")]
-Reason = Annotated[str, typer.Option("--reason", "-r", help="Why, for people and for the record.")]
+Files = Annotated[
+    list[Path], typer.Argument(metavar="FILE…", help="A governance document, or several copies of the same document.")
+]
+Out = Annotated[
+    Path | None, typer.Option("--out", help="The file to write. Default: a name derived from the document.")
+]
+Reason = Annotated[str, typer.Option("--reason", "-r", help="The reason, which is stored in the document.")]
 
 
 @command(prepare_app)
 async def revoke(
-    key_id: Annotated[str, typer.Argument(metavar="KEY_ID", help="The key that must never count again.")],
+    key_id: Annotated[str, typer.Argument(metavar="KEY_ID", help="The ID of the key to revoke permanently.")],
     *,
     reason: Reason = "unspecified",
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Prepare the revocation of a key, as a file to be signed."""
+    """Prepare the revocation of a key, as a file to be signed.
+
+    Examples:
+        agentworld governance prepare revoke KEY_ID --reason leaked --out revocation.cbor
+    """
     latest = await latest_directory(gateway)
     statement = Revocation(
         world_id=latest.world_id,
@@ -76,12 +88,18 @@ async def revoke(
 @command(prepare_app)
 async def directory(
     add: Annotated[
-        list[str] | None, typer.Option("--add-key", metavar="PUBLIC_KEY", help="A public key that is to govern too.")
+        list[str] | None,
+        typer.Option(
+            "--add-key", metavar="PUBLIC_KEY", help="A public key to add as a governance key. Can be repeated."
+        ),
     ] = None,
     remove: Annotated[
-        list[str] | None, typer.Option("--remove-key", metavar="KEY_ID", help="A governance key that is to go.")
+        list[str] | None,
+        typer.Option("--remove-key", metavar="KEY_ID", help="The ID of a governance key to remove. Can be repeated."),
     ] = None,
-    threshold: Annotated[int | None, typer.Option("--threshold", min=1, help="How many keys must sign.")] = None,
+    threshold: Annotated[
+        int | None, typer.Option("--threshold", min=1, help="Number of governance keys that must sign.")
+    ] = None,
     *,
     reason: Reason = "change governance",
     out: Out = None,
@@ -94,7 +112,9 @@ async def directory(
     latest, removed_ids = await latest_directory(gateway), remove or []
     for key_id in removed_ids:
         if key_id not in [key.key_id for key in latest.governance]:
-            raise InvalidField("is no governance key", field="--remove-key", value=key_id, remedy="see keys list")
+            raise InvalidField(
+                "is not a governance key", field="--remove-key", value=key_id, remedy="see `agentworld keys list`"
+            )
     added = [key_entry(_parse_public_key(text), 1) for text in add or ()]
     changes = DirectoryChanges(
         governance=[*(key for key in latest.governance if key.key_id not in removed_ids), *added],
@@ -109,7 +129,7 @@ async def admit(
     card: Annotated[str, CardArgument],
     *,
     replace: Annotated[
-        bool, typer.Option("--replace", help="Let it take the place of the party of this name, whose keys are lost.")
+        bool, typer.Option("--replace", help="Replace the existing party of the same name, whose keys are lost.")
     ] = False,
     threshold: Threshold = None,
     out: Out = None,
@@ -118,16 +138,23 @@ async def admit(
     """Prepare the next epoch of a shared world, with an additional party.
 
     The epoch becomes active when enough parties have signed it and the new party has joined and caught up.
+
+    Examples:
+        agentworld governance prepare admit eve.card
     """
     new_card, latest = load_card(card), await latest_directory(gateway)
     if not is_shared(latest):
-        remedy = "found one with others: `agentworld found`"
+        remedy = "create a shared world with `agentworld bootstrap`"
         raise InvalidField(
-            "belongs to one home, and admits no party", field="world", value=latest.world_id, remedy=remedy
+            "is not a shared world, so it cannot admit a party", field="world", value=latest.world_id, remedy=remedy
         )
     if (new_card.party in members_by_party(latest)) != replace:
-        message = "is no party yet" if replace else "is a party already"
-        remedy = "leave --replace out" if replace else "ask for a card with another name; for new keys give --replace"
+        message = "is not a party of this world" if replace else "is already a party of this world"
+        remedy = (
+            "omit --replace"
+            if replace
+            else "ask for a card with a different name, or pass --replace to replace the party's keys"
+        )
         raise InvalidField(message, field="CARD", value=new_card.party, remedy=remedy)
     remaining = removal_changes(latest, [new_card.party] if replace else [])
     changes = DirectoryChanges(
@@ -140,7 +167,7 @@ async def admit(
 
 @command(prepare_app)
 async def remove(
-    name: Annotated[list[str], typer.Argument(metavar="NAME…", help="A party, or a single validator.")],
+    name: Annotated[list[str], typer.Argument(metavar="NAME…", help="The name of a party or of a single validator.")],
     *,
     threshold: Threshold = None,
     out: Out = None,
@@ -187,7 +214,10 @@ def sign(
     key: Annotated[
         Path | None,
         typer.Option(
-            "--key", "-k", help="Your governance key: its private key file. A party on this machine needs none."
+            "--key",
+            "-k",
+            metavar="FILE",
+            help="Your private governance key file. Not needed for a party that runs on this machine.",
         ),
     ] = None,
     output: OutputOption = Output.table,
@@ -196,6 +226,9 @@ def sign(
 
     If you give several copies, the signatures of all are merged into the first. A complete genesis is left unchanged,
     because another signature would change its hash.
+
+    Examples:
+        agentworld governance sign revocation.cbor --key governance.pem
     """
     draft = _read_merged(file)
     signers = [key_files.load(key)] if key else _find_local_signers(draft, file[0])
@@ -226,9 +259,11 @@ def _find_local_signers(draft: Draft, file: Path) -> list[Ed25519Signer]:
     candidates = [signers for signers in signers_by_party if signers]
     if len(candidates) != 1:
         message = (
-            "several parties of this machine may sign it" if candidates else "no party of this machine may sign it"
+            "several parties on this machine can sign the document"
+            if candidates
+            else "no party on this machine can sign the document"
         )
-        raise InvalidField(f"is required: {message}", field="--key", remedy="give the file of your governance key")
+        raise InvalidField(f"is required because {message}", field="--key", remedy="pass your governance key file")
     return candidates[0]
 
 
@@ -239,6 +274,9 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     A directory or revocation with enough signatures is sent to a node. In a shared world, one that is partly signed is
     forwarded by the nodes to all parties. Any other document, including a genesis, is stored in the directory of the
     world on this machine; if the world runs elsewhere, the command exits with code 1.
+
+    Examples:
+        agentworld governance submit revocation.cbor
     """
     draft = _read_merged(file)
     if not draft.lacks() and not isinstance(draft.document, Genesis):
@@ -257,7 +295,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     if draft.is_shared and not isinstance(draft.document, Genesis):
         if not draft.document.signatures:
             remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
-            raise InvalidField("nobody has signed it yet", field=str(file[0]), remedy=remedy)
+            raise InvalidField("has no signatures yet", field=str(file[0]), remedy=remedy)
         async with GatewayClient(gateway) as client:
             await client.offer_draft(draft.document)
         if world_dir is not None:
@@ -273,7 +311,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
 
 def _parse_public_key(text: str) -> bytes:
     if re.fullmatch("[0-9a-f]{64}", text) is None:
-        remedy = "give the 64 hex digits that `agentworld keys show FILE` prints"
+        remedy = "pass the 64 hex digits that `agentworld keys show FILE` prints"
         raise InvalidField("is not a public key", field="--add-key", value=text, remedy=remedy)
     return bytes.fromhex(text)
 
@@ -286,13 +324,15 @@ def _read_merged(files: Sequence[Path]) -> Draft:
     first, *copies = (read_draft(read_file(path), file=str(path)) for path in files)
     for path, copy in zip(files[1:], copies, strict=True):
         if not same_document(first, copy):
-            raise InvalidField(f"is another document than {files[0]}", field=str(path), remedy="sign them one by one")
+            raise InvalidField(
+                f"is not the same document as {files[0]}", field=str(path), remedy="sign each document separately"
+            )
         if first.is_shared and first.is_final and copy.is_final and first.document != copy.document:
             hashes = " and ".join(genesis_hash(cast("Genesis", item.document)) for item in (first, copy))
             raise InvalidField(
                 f"was completed separately from another copy, so there are two genesis hashes: {hashes}",
                 field=str(path),
-                remedy="give all parties the same copy; if a party already runs, use the one that it has",
+                remedy="give all parties the same copy; if a party is already running, use its copy",
             )
         first = first.merged(copy)
     return first

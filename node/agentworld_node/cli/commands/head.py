@@ -10,7 +10,7 @@ from agentworld_node.cli.output import console, print_pairs
 
 @command(app)
 async def head(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the newest committed block of a node."""
+    """Show the latest committed block of a node."""
     async with GatewayClient(gateway) as client:
         announcement = await client.head()
     if announcement is None:

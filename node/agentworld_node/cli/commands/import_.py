@@ -18,9 +18,10 @@ from agentworld_node.ledger.archive_import import import_archive
 
 @command(app, "import")
 async def import_(
-    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` has written.")],
+    file: Annotated[Path, typer.Argument(help="An archive written by `agentworld export`.")],
     data: Annotated[
-        Path, typer.Option(*NODE_DATA, "-d", metavar="FOLDER", help="The data folder to make; it must be new or empty.")
+        Path,
+        typer.Option(*NODE_DATA, "-d", metavar="DIR", help="The data directory to create. It must be new or empty."),
     ],
     genesis_hash: GenesisHash = None,
 ) -> Answer:
@@ -31,6 +32,9 @@ async def import_(
     first recovers its votes from the other members.
 
     If the command is interrupted, run it again to resume.
+
+    Examples:
+        agentworld import world.tar --node-data ./imported
     """
     with progress_bar("importing") as advance:
         report = await import_archive(file, data, trusted_genesis=genesis_hash, sandbox=new_sandbox(), progress=advance)
@@ -38,8 +42,9 @@ async def import_(
     def print_text() -> None:
         print_verification_report(report, pinned=genesis_hash is not None)
         console.print(
-            f"look at it: agentworld inspect state meta --source {shlex.quote(str(data))}\n"
-            "no block can be added to it: an archive holds no keys; a world goes on from its own folder, with `up`",
+            f"inspect it: agentworld inspect state meta --source {shlex.quote(str(data))}\n"
+            "no blocks can be added because an archive contains no keys;"
+            " to resume a world, run `agentworld up` with its original data directory",
             markup=False,
         )
 

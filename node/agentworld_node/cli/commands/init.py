@@ -20,6 +20,9 @@ def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = 
     """Write world.yaml, the manifests of a minimal world, to the current directory.
 
     Edit the file as needed, and start the world with `agentworld up`.
+
+    Examples:
+        agentworld init aurora
     """
     path = Path(MANIFEST_FILE).absolute()
     text = TEMPLATE.format(name=check_id(world, field="WORLD"))
@@ -27,7 +30,7 @@ def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = 
         write_atomically(path, text.encode(), replace=False)
     except FileExistsError as error:
         raise InvalidField(
-            "is there already", field=MANIFEST_FILE, value=path, remedy="edit it, or move it away"
+            "already exists", field=MANIFEST_FILE, value=path, remedy="edit the existing file, or move it elsewhere"
         ) from error
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=MANIFEST_FILE, value=path) from error

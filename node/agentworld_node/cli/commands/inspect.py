@@ -23,7 +23,7 @@ from agentworld_node.cli.world_sources import open_source
 
 inspect_app = command_group(
     "inspect",
-    "Look at one thing of a world: a block, a value, a receipt, a snapshot, a segment; each with what proves it.",
+    "Show a block, state value, receipt, snapshot or journal segment, with the checks that prove it.",
 )
 
 _BLOCK_FIELDS = (
@@ -33,7 +33,9 @@ _BLOCK_FIELDS = (
 )  # fmt: skip
 _ACTION_FIELDS = ("actor_id", "action_kind", "nonce", "timestamp_ms")
 
-Height = Annotated[int | None, typer.Option("--height", min=0, help="The state after this height; default: the head.")]
+Height = Annotated[
+    int | None, typer.Option("--height", min=0, help="Read the state after this height. Default: the latest.")
+]
 
 
 @command(inspect_app)
@@ -54,14 +56,14 @@ async def block(
         action = ("action_id", "actor_id", "action_kind", "nonce")
         print_rows(["Action", "Actor", "Kind", "Nonce"], _select_columns(document["actions"], *action))
         votes = document["certificate"]["votes"]
-        print_rows(["Voted for it", "Key id"], _select_columns(votes, "validator_id", "key_id"))
+        print_rows(["Voter", "Key ID"], _select_columns(votes, "validator_id", "key_id"))
 
     return _answer_with_proof(document, print_text)
 
 
 @command(inspect_app)
 async def state(
-    key: Annotated[str, typer.Argument(metavar="ID", help="A state key, for instance meta or mail/ada/….")],
+    key: Annotated[str, typer.Argument(metavar="ID", help="A state key, such as meta or mail/ada/….")],
     genesis_hash: GenesisHash = None,
     height: Height = None,
     source: SourceOption = None,
@@ -73,11 +75,15 @@ async def state(
 
 @command(inspect_app)
 async def rows(
-    module: Annotated[str, typer.Argument(metavar="MODULE", help="Default: the tables of all modules.")] = "",
-    table: Annotated[str, typer.Argument(metavar="TABLE", help="Default: all tables, each with its size.")] = "",
+    module: Annotated[
+        str, typer.Argument(metavar="MODULE", help="The module ID. Default: list the tables of all modules.")
+    ] = "",
+    table: Annotated[
+        str, typer.Argument(metavar="TABLE", help="The table name. Default: list all tables with their row counts.")
+    ] = "",
     key_prefix: Annotated[str, typer.Option("--prefix", help="List only the rows whose keys have this prefix.")] = "",
-    after: Annotated[str, typer.Option("--after", help="Only rows behind this key.")] = "",
-    limit: Annotated[int, typer.Option("--limit", min=1, max=10_000, help="How many at most.")] = 50,
+    after: Annotated[str, typer.Option("--after", help="List only the rows after this key.")] = "",
+    limit: Annotated[int, typer.Option("--limit", min=1, max=10_000, help="Maximum number of rows to list.")] = 50,
     genesis_hash: GenesisHash = None,
     height: Height = None,
     source: SourceOption = None,
@@ -87,6 +93,10 @@ async def rows(
 
     For the latest state, a node cannot prove a listing. It can prove a single row: `inspect state
     row/MODULE/TABLE/KEY`.
+
+    Examples:
+        agentworld inspect rows
+        agentworld inspect rows town players --prefix a --limit 10
     """
     if module:
         check_id(module, field="module")
@@ -127,7 +137,7 @@ async def rows(
 
 @command(inspect_app, "object")
 async def object_(
-    object_id: Annotated[str, typer.Argument(metavar="ID", help="The object's id.")],
+    object_id: Annotated[str, typer.Argument(metavar="ID", help="The object's ID.")],
     genesis_hash: GenesisHash = None,
     height: Height = None,
     source: SourceOption = None,
@@ -141,13 +151,17 @@ async def object_(
 
 @command(inspect_app)
 async def agent(
-    agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's id.")],
+    agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's ID.")],
     genesis_hash: GenesisHash = None,
     height: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show an agent: its key, position and mailbox counters."""
+    """Show an agent: its key, position and mailbox counters.
+
+    Examples:
+        agentworld inspect agent ada --height 100
+    """
     key = f"agent/{check_id(agent_id, field='id')}"
     with _label_not_found(f"agent {agent_id}"):
         return await _state_value_answer(source or gateway, genesis_hash, key, height)
@@ -155,7 +169,7 @@ async def agent(
 
 @command(inspect_app)
 async def receipt(
-    action_id: Annotated[str, typer.Argument(metavar="ID", help="The action's id.")],
+    action_id: Annotated[str, typer.Argument(metavar="ID", help="The action's ID.")],
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -171,7 +185,7 @@ async def receipt(
 
 @command(inspect_app)
 async def snapshot(
-    snapshot_id: Annotated[str, typer.Argument(metavar="ID", help="A height or the content id of a manifest.")],
+    snapshot_id: Annotated[str, typer.Argument(metavar="ID", help="A height or the hash of a snapshot manifest.")],
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -194,7 +208,7 @@ async def snapshot(
 
 @command(inspect_app)
 async def segment(
-    segment_id: Annotated[str, typer.Argument(metavar="ID", help="The content id of a journal segment.")],
+    segment_id: Annotated[str, typer.Argument(metavar="ID", help="The hash of a journal segment.")],
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
@@ -263,6 +277,6 @@ def _answer_with_proof(document: dict[str, Any], show: Callable[[], None]) -> An
         for sentence in document["proof"]:
             console.print(f"[green]checked[/] {escape(sentence)}")
         if not document["proof"]:
-            console.print("[yellow]not proved[/] this is only what the node says")
+            console.print("[yellow]not verified[/] the node reported this data without a proof")
 
     return Answer(document, print_text)

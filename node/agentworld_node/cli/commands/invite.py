@@ -25,14 +25,18 @@ async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     async with GatewayClient(gateway) as client:
         directory, status = await client.directory(), await client.status()
     if not is_shared(directory):
-        remedy = "`agentworld share` lets others look and play; `agentworld found` makes a world that they run with you"
-        raise InvalidField("belongs to one home", field="world", value=directory.world_id, remedy=remedy)
+        remedy = (
+            "use `agentworld share` to let others view and play, or `agentworld bootstrap` to create a"
+            " world that several parties run"
+        )
+        raise InvalidField("is not a shared world", field="world", value=directory.world_id, remedy=remedy)
     invitation = build_invitation(directory, status["genesis_hash"])
     spec = {"worldId": invitation.world_id, "join": {"genesisHash": invitation.genesis_hash, "peers": invitation.peers}}
 
     def print_text() -> None:
         print_line(
-            f"agentworld join {invitation.text()}\n\nOn Kubernetes, in a World that has the name of the party:\n"
+            f"agentworld join {invitation.text()}\n\nOn Kubernetes, add this to a World that is named after the"
+            " party:\n"
         )
         print_line(yaml.safe_dump({"spec": spec}, sort_keys=False).rstrip())
 

@@ -41,11 +41,13 @@ ReplaceGenesis = Annotated[
 
 @command(app)
 def join(
-    invitation: Annotated[list[str], typer.Argument(help="The word that begins with aw1.")],
+    invitation: Annotated[list[str], typer.Argument(help="The invitation, a token that starts with aw1.")],
     *,
     name: Annotated[
         str | None,
-        typer.Option("--as", metavar="NAME", help="The name of your party; default: of your card, or of this machine."),
+        typer.Option(
+            "--as", metavar="NAME", help="The name of your party. Default: the name on your card, or the host name."
+        ),
     ] = None,
     address: Addresses = None,
     replace_genesis: ReplaceGenesis = False,
@@ -61,6 +63,9 @@ def join(
 
     If you are a founder, you sign the genesis. Otherwise your node follows the world and the command writes your card;
     your validator starts voting once the other parties have admitted that card.
+
+    Examples:
+        agentworld join INVITATION --as bo --address bo.example.org:4001
     """
     parsed_invitation = read_invitation(" ".join(invitation), field="INVITATION")
     if replace_genesis:
@@ -79,7 +84,12 @@ def join(
                 for skew in await exchange.compare_clocks(cast("Genesis", draft.document).directory):
                     print_note(f"warning: {skew}; {clock_skew.REMEDY}")
                 is_founder = check_founder(party, draft)
-                if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
+                if (
+                    is_founder
+                    and draft.lacks()
+                    and sys.stdin.isatty()
+                    and not typer.confirm("Sign this genesis?", err=True)
+                ):
                     raise typer.Exit(FAILED)
                 return await exchange.sign_until_complete(
                     parsed_invitation, draft, on_waiting=create_wait_reporter()
@@ -90,7 +100,8 @@ def join(
         if not is_founder:
             file = write_card(party.card())
             print_note(
-                f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
+                "Your validator starts voting once you are admitted."
+                f" Send {file} to any party, who then runs `agentworld governance prepare admit`."
                 " If you were admitted before and have restored your keys, skip this."
             )
     return up(data=party.world_files.folder, port=port, detach=detach, output=output)
@@ -104,12 +115,12 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
     """
     world_files, old = party.world_files, party.world_files.genesis()
     if old is None:
-        raise InvalidField(
-            "has no genesis to replace", field=str(world_files.folder), remedy="leave --replace-genesis out"
-        )
+        raise InvalidField("has no genesis to replace", field=str(world_files.folder), remedy="omit --replace-genesis")
     if invitation.genesis_hash == genesis_hash(strip_signatures(old)):
         remedy = "ask a party that has the agreed genesis for the output of `agentworld invite`"
-        raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
+        raise InvalidField(
+            "is the founding invitation, which matches every copy of the genesis", field="INVITATION", remedy=remedy
+        )
 
     async def fetch() -> Genesis:
         async with open_genesis_exchange(world_files, party.topology, invitation.peers) as exchange:
@@ -120,8 +131,10 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
     try:
         new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())
         if strip_signatures(new) != strip_signatures(old):
-            remedy = "to join it as a new party, leave --replace-genesis out and choose another name with --as"
-            raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
+            remedy = "to join it as a new party, omit --replace-genesis and choose another name with --as"
+            raise InvalidField(
+                "is for a different world, not for a copy of this world's genesis", field="INVITATION", remedy=remedy
+            )
         if new != old:
             check_shared_genesis(new, world_id=old.world_id, pinned=invitation.genesis_hash)
             backup_dir = world_files.folder / f"replaced-genesis-{unix_ms()}"

@@ -14,7 +14,7 @@ from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import print_pairs, print_rows
 
-keys_app = command_group("keys", "Make and look at keys.")
+keys_app = command_group("keys", "Generate and show key files, and list a world's keys.")
 
 
 @command(keys_app)
@@ -22,7 +22,11 @@ def generate(
     file: Annotated[Path, typer.Argument(help="The file to write (PKCS#8 PEM, mode 0600).")],
     force: Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")] = False,
 ) -> Answer:
-    """Generate a new Ed25519 key."""
+    """Generate a new Ed25519 key.
+
+    Examples:
+        agentworld keys generate ada.pem
+    """
     signer = key_files.generate()
     key_files.save(signer, file, overwrite=force)
     return _public_key_answer(signer, file)
@@ -48,7 +52,7 @@ async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     rows += [(None, revoked.key_id, None, "revoked") for revoked in directory.revoked]
     return Answer(
         [dict(zip(("owner", "key_id", "generation", "state"), row, strict=True)) for row in rows],
-        lambda: print_rows(["Owner", "Key Id", "Generation", "State"], rows),
+        lambda: print_rows(["Owner", "Key ID", "Generation", "State"], rows),
     )
 
 

@@ -27,26 +27,29 @@ leader_app = command_group("leader", "Manage the leader, the validator that orde
 
 @command(leader_app, "transfer")
 async def transfer(
-    to: Annotated[str, typer.Option("--to", help="The validator that is to be the writer, by its id.")],
+    to: Annotated[str, typer.Option("--to", help="The ID of the validator that becomes the leader.")],
     key: Annotated[
         list[Path] | None,
         typer.Option(
-            "--key", "-k",
-            help=f"A governance key file; may be repeated. {KEY_OPTIONAL_HELP}",
+            "--key", "-k", metavar="FILE",
+            help=f"A governance key file. Can be repeated. {KEY_OPTIONAL_HELP}",
         ),
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:  # fmt: skip
-    """Transfer the writer lease to another validator, making it the leader that orders actions.
+    """Transfer leadership to another validator.
 
-    No action is lost or duplicated, and block production continues immediately. The transfer is refused if the
-    validator is not a member, is not connected to the current writer, is not ready, or is lagging.
+    No action is lost or duplicated, and block production continues immediately. The transfer is rejected if the
+    validator is not a member, is not connected to the current leader, is not ready, or is lagging.
+
+    Examples:
+        agentworld leader transfer --to aurora-1
     """
     async with GatewayClient(gateway, patience=0) as client:
         check_has_lease((await client.genesis()).parameters)
         directory, before = await client.directory(), await client.writer()
         if before["holder_id"] == to:
-            message = f"{to} writes, term {before['term']}, as before"
+            message = f"{to} is already the leader (term {before['term']})"
             return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(message))
         request = WriterTransfer(
             world_id=directory.world_id,
@@ -60,5 +63,7 @@ async def transfer(
         started_at = time.monotonic()
         after = await client.transfer_writer(request)
     result = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - started_at) * 1000)}
-    details = f"from {result['from']} in {result['took_ms']} ms"
-    return Answer(result, lambda: console.print(f"{result['holder_id']} writes, term {result['term']}, {details}"))
+    details = f"transferred from {result['from']} in {result['took_ms']} ms"
+    return Answer(
+        result, lambda: console.print(f"{result['holder_id']} is now the leader (term {result['term']}), {details}")
+    )

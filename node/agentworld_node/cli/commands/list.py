@@ -18,6 +18,8 @@ def list_worlds() -> Answer:
             for item in worlds
         ],
         lambda: print_rows(
-            ["World", "State", "Gateway", "Data"], rows, empty="there is no world yet; `agentworld up` makes one"
+            ["World", "State", "Gateway", "Data"],
+            rows,
+            empty="there are no worlds yet; create one with `agentworld up`",
         ),
     )

@@ -30,19 +30,38 @@ GATEWAY_TIMEOUT_SECONDS = 20
 @command(app)
 async def mcp(
     agents: Annotated[
-        list[str], typer.Option("--agent", "-a", metavar="ID", help="The agent; with --http several, also with commas.")
+        list[str],
+        typer.Option(
+            "--agent",
+            "-a",
+            metavar="ID",
+            help="The agent's ID. With --http, repeat the option or separate several IDs with commas.",
+        ),
     ],
     *,
     port: Annotated[
-        int | None, typer.Option("--http", min=0, max=65535, metavar="PORT", help="Serve on 127.0.0.1; 0: a free port.")
+        int | None,
+        typer.Option(
+            "--http",
+            min=0,
+            max=65535,
+            metavar="PORT",
+            help="Serve HTTP on this port of 127.0.0.1. Use 0 for any free port.",
+        ),
     ] = None,
     key: Annotated[
-        Path | None, typer.Option("--key", "-k", metavar="FILE", help="A key file; default: one kept for each agent.")
+        Path | None,
+        typer.Option("--key", "-k", metavar="FILE", help="A private key file. Default: a stored key for each agent."),
     ] = None,
     record: Annotated[
-        Path | None, typer.Option(metavar="FOLDER", help="Write what each reads and does, with its hash in the ledger.")
+        Path | None,
+        typer.Option(
+            metavar="DIR", help="Write each agent's transcript to this directory, and store its hash in the ledger."
+        ),
     ] = None,
-    model: Annotated[str, typer.Option(metavar="NAME", help="Which model plays, for the record.")] = "",
+    model: Annotated[
+        str, typer.Option(metavar="NAME", help="The name of the model, to be noted in the transcript.")
+    ] = "",
     limit: Annotated[
         int,
         typer.Option(
@@ -53,7 +72,8 @@ async def mcp(
         bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
     ] = False,
     renew: Annotated[
-        bool, typer.Option("--renew", help="Revoke the agents' tokens and print new ones; without --http, then exit.")
+        bool,
+        typer.Option("--renew", help="Revoke the agents' tokens and print new tokens. Without --http, exit afterward."),
     ] = False,
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
@@ -63,15 +83,23 @@ async def mcp(
     The server offers tools to look, wait, speak and act. Without --http, it serves the client that started it, over
     standard input and output. With --http, it prints its address and a token for each agent, and serves until
     interrupted. New agents are registered automatically.
+
+    Examples:
+        agentworld mcp --agent ada
+        agentworld mcp --agent ada,bob --http 0 --record transcripts
     """
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
 
     names = [name.strip() for value in agents for name in value.split(",")]
     if port is None and len(names) > 1 and not renew:
-        raise InvalidField("can be only one on standard input and output", field="--agent", remedy="add --http 0")
+        raise InvalidField(
+            "must name a single agent when serving over standard input and output",
+            field="--agent",
+            remedy="add --http 0",
+        )
     if model and record is None:
-        raise InvalidField("only names the model in a record", field="--model", remedy="add --record FOLDER")
+        raise InvalidField("is used only in transcripts", field="--model", remedy="add --record DIR")
     raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
     async with AsyncExitStack() as stack:
@@ -105,7 +133,9 @@ async def mcp(
         if listener is not None:
             _print_tokens(url_of(listener), server.tokens, output)
         elif sys.stdin.isatty():
-            errors.print("[dim]this waits for an MCP client to write to it; for an address, add --http 0[/]")
+            errors.print(
+                "[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]"
+            )
         await _until_first_ends(server_task, server.following)
 
 

@@ -53,13 +53,15 @@ from agentworld_node.cli.suggestions import format_command
 from agentworld_node.util.input_files import decode_argument, read_file
 
 module_app = command_group(
-    "module", "The modules of a world: try one without a world, bring it in, and look at those in force."
+    "module", "Build and test modules locally, publish them to a world, and list the active modules."
 )
 
-ModuleArgument = Annotated[Path, typer.Argument(help="Rules in Python, or a WebAssembly module.", metavar="FILE")]
-Entry = Annotated[str, typer.Option("--entry", "-e", help="The export to call: reduce, or call of a pure module.")]
+ModuleArgument = Annotated[Path, typer.Argument(help="Python rules or a WebAssembly module.", metavar="FILE")]
+Entry = Annotated[
+    str, typer.Option("--entry", "-e", help="The exported function: `reduce`, or `call` for a pure module.")
+]
 InputFile = Annotated[
-    Path, typer.Option("--input", "-i", help="The input: a JSON document, or else the bytes as they are.")
+    Path, typer.Option("--input", "-i", help="The input file. A file that is not JSON is passed as raw bytes.")
 ]
 _Call = Callable[[str, bytes], CallResult]
 
@@ -72,18 +74,27 @@ class ModuleRunFailed(AgentWorldError):
 
 @command(module_app)
 def build(
-    script: Annotated[Path, typer.Argument(metavar="FILE", help="Rules in Python, or WebAssembly.")],
-    into: Annotated[Path | None, typer.Option("--into", metavar="FOLDER", help="Default: that of the script.")] = None,
+    script: Annotated[Path, typer.Argument(metavar="FILE", help="Python rules or a WebAssembly module.")],
+    into: Annotated[
+        Path | None, typer.Option("--into", metavar="DIR", help="The output directory. Default: the directory of FILE.")
+    ] = None,
     settings: Settings = None,
 ) -> Answer:
     """Compile Python rules into RULES.wasm, and write its manifest RULES.json next to it.
 
     If FILE is already WebAssembly, the command copies it to another directory and embeds RULES.description.json in the
     code.
+
+    Examples:
+        agentworld module build lake.py --into dist
     """
     is_compiled = script.suffix.lower() == ".wasm"
     if is_compiled and (into or script.parent).resolve() == script.parent.resolve():
-        raise InvalidField("must be another folder than that of the module", field="--into", remedy="such as dist")
+        raise InvalidField(
+            "must not be the directory that contains the module",
+            field="--into",
+            remedy="choose another directory, such as dist",
+        )
     parameters = parse_parameters([script], settings).get(script)
     built = read_module(script) if is_compiled else build_module(script, parameters)
     manifest = built.manifest
@@ -92,7 +103,10 @@ def build(
     try:
         if manifest_file.exists() and b"interface_version" not in manifest_file.read_bytes():
             raise InvalidField(
-                "is there already, and no manifest", field="--into", value=manifest_file, remedy="name a folder"
+                "already exists and is not a module manifest",
+                field="--into",
+                value=manifest_file,
+                remedy="choose another directory",
             )
         file.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(file, built.code)
@@ -135,18 +149,25 @@ def run_module(
     input_file: InputFile,
     entry: Entry = "reduce",
     state: Annotated[
-        Path | None, typer.Option("--state", help="Where the state is between calls; made by the first one.")
+        Path | None,
+        typer.Option("--state", help="File that stores the module's state between calls. The first call creates it."),
     ] = None,
     world: Annotated[
-        Path | None, typer.Option("--world", help="JSON with rows and agents by their keys. Rows are kept there.")
+        Path | None,
+        typer.Option(
+            "--world", help="JSON file with rows and agents by state key. Changed rows are written back to it."
+        ),
     ] = None,
-    fuel: Annotated[int, typer.Option("--fuel", min=0, help="Fuel of the call.")] = 10_000_000,
+    fuel: Annotated[int, typer.Option("--fuel", min=0, help="The fuel limit of the call.")] = 10_000_000,
 ) -> Answer:
     """Call a module once, and print its output and the fuel used, or the failure.
 
-    In JSON input, {"$hex": "00ff"} stands for bytes, and {"$cbor": ...} for the CBOR encoding of a value. The --world
-    file maps state keys to values, for example {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold":
-    5}}.
+    In JSON input, `{"$hex": "00ff"}` stands for bytes, and `{"$cbor": ...}` for the CBOR encoding of a value. The
+    --world file maps state keys to values, for example
+    `{"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold": 5}}`.
+
+    Examples:
+        agentworld module run counter.wasm --input input.json --state counter.state
     """
     call_input, fixture = _read_input(input_file, state, entry), StateFixture(world)
     result = _create_caller(read_code(file), fuel, fixture.reader())(entry, call_input)
@@ -168,7 +189,9 @@ def compare(
     file: ModuleArgument,
     input_file: InputFile,
     entry: Entry = "reduce",
-    items: Annotated[int, typer.Option("--items", min=1, max=4096, help="How many of the input to give it.")] = 100,
+    items: Annotated[
+        int, typer.Option("--items", min=1, max=4096, help="Number of copies of the input in the batch.")
+    ] = 100,
 ) -> Answer:
     """Check that a module's batch entry point returns the same outputs as single calls.
 
@@ -177,7 +200,7 @@ def compare(
     """
     call = _create_caller(read_code(file), SYSTEM_LIMITS.max_gas)
     summary = _compare_batch(call, entry, call_input=_read_input(input_file, None), items=items)
-    return Answer(summary, lambda: print_pairs("the same outputs", summary.items()))
+    return Answer(summary, lambda: print_pairs("The outputs match", summary.items()))
 
 
 def _create_caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
@@ -211,20 +234,20 @@ def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) ->
     value = decode_value(call_input)
     kind = next((name for name in ("action", "event") if isinstance(value, dict) and name in value), None)
     if kind is None or not isinstance(value, dict):
-        raise InvalidField("must be a map with an action or an event to be given in a batch", field="--input")
+        raise InvalidField("must be a map with an action or an event to be used in a batch", field="--input")
     shared = {key: item for key, item in value.items() if key != kind}
     if isinstance(ctx := shared.get("ctx"), dict):
         shared["ctx"] = {key: item for key, item in ctx.items() if key not in ("trace_id", "origin")}
     batch_result = call(f"{entry}_batch", encode_value({**shared, f"{kind}s": [value[kind]] * items}))
     answers = split_batch_output(batch_result.output, max_count=items)
     if answers is None:
-        raise ModuleRunFailed(f"{entry}_batch: has not answered with a list of 1 to {items} outputs")
+        raise ModuleRunFailed(f"{entry}_batch: did not return a list of 1 to {items} outputs")
     fuel = 0
     for number, answer in enumerate(answers, 1):
         single = call(entry, encode_value(value))
         fuel += single.fuel_used
         if single.output != answer:
-            raise ModuleRunFailed(f"{entry}_batch: answer {number} is another one than {entry} gives")
+            raise ModuleRunFailed(f"{entry}_batch: output {number} differs from the output of {entry}")
         single_output = _decode_output(single.output)
         if isinstance(single_output, dict) and "new_state" in single_output and "state" in value:
             value["state"] = single_output["new_state"]
@@ -240,10 +263,10 @@ def _read_input(file: Path, state: Path | None, entry: str = "") -> bytes:
     try:
         value = parse(content, field="--input") if is_json else decode_value(content)
     except MalformedEncoding as error:
-        raise InvalidField(f"cannot hold a state: {error}", field="--input") from error
+        raise InvalidField(f"cannot be combined with --state: {error}", field="--input") from error
     if state is not None:
         if not isinstance(value, dict):
-            raise InvalidField("must be a map to hold a state", field="--input")
+            raise InvalidField("must be a map when --state is given", field="--input")
         value["state"] = read_file(state, field="--state") if state.exists() else b""
     elif entry == ENTRIES[REDUCER] and isinstance(value, dict):
         value.setdefault("state", b"")  # The first call in a world also gets an empty state.
@@ -287,28 +310,38 @@ RECENT_BLOCKS = 64
 
 @command(module_app)
 async def publish(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The module: rules in Python, or WebAssembly.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Python rules or a WebAssembly module.")],
     *,
     manifest: Annotated[
         Path | None,
-        typer.Option("--manifest", "-m", help="Its manifest; default: lake.json beside lake.wasm, or manifest.json."),
+        typer.Option(
+            "--manifest", "-m", help="The module's manifest. Default: NAME.json next to NAME.wasm, or manifest.json."
+        ),
     ] = None,
     version: Annotated[
         str | None,
-        typer.Option("--version", help="Version to register; default: that of --manifest, or else the next free one."),
+        typer.Option(
+            "--version",
+            help="The version to register. Default: the version in --manifest, or else the next unused version.",
+        ),
     ] = None,
     key: GovernanceKey = None,
     agent: AgentOption = None,
     activate: Annotated[
-        bool, typer.Option("--activate/--register-only", help="Whether applying puts the version into force.")
+        bool,
+        typer.Option("--activate/--register-only", help="Whether applying the proposal also activates the version."),
     ] = True,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Upload a module to the ledger, and propose to activate it or to upgrade the active module with its ID.
 
-    Nothing changes until the proposal is shadowed (dry-run), approved and applied. If you run the command again, it
-    sends only the missing parts. A module that is identical to an earlier version is activated under that version, and
-    keeps the current state.
+    Nothing changes until the proposal has passed a dry run and is approved and applied. If you run the command again,
+    it sends only the missing parts. A module that is identical to an earlier version is activated under that version,
+    and keeps the current state.
+
+    Examples:
+        agentworld module publish lake.py
+        agentworld module publish counter.wasm --manifest manifest.json --key governance.pem
     """
     from agentworld_sandbox.event_checks import UnknownEventWarning
 
@@ -343,14 +376,14 @@ async def publish(
 async def deactivate(
     module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to deactivate.")],
     *,
-    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    reason: Annotated[str, typer.Option("--reason", "-r", help="The reason, which is stored in the ledger.")],
     key: GovernanceKey = None,
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Propose to deactivate a module, for example after its script was renamed.
 
-    Its state and rows are kept. Nothing changes until the proposal is shadowed (dry-run), approved and applied.
+    Its state and rows are kept. Nothing changes until the proposal has passed a dry run and is approved and applied.
     """
     async with GatewayClient(gateway) as client:
         if await read_record(client, ActiveRecord, check_id(module, field="MODULE")) is None:
@@ -362,17 +395,20 @@ async def deactivate(
 
 @command(module_app)
 async def rollback(
-    module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to put back.")],
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to roll back.")],
     *,
-    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    reason: Annotated[str, typer.Option("--reason", "-r", help="The reason, which is stored in the ledger.")],
     key: GovernanceKey = None,
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Propose to roll a module back to the version and state that it had before its last version change.
 
-    Nothing changes until the proposal is shadowed (dry-run), approved and applied. The shadow report shows which
+    Nothing changes until the proposal has passed a dry run and is approved and applied. The dry-run report shows which
     version and state would be restored.
+
+    Examples:
+        agentworld module rollback lake --reason 'catch limit too low'
     """
     async with open_governor(gateway, key, agent) as governor:
         changes = {"rollback": [{"module_id": module, "reason": decode_argument(reason, field="--reason")}]}
@@ -400,10 +436,10 @@ def _print_modules(modules: list[dict[str, Any]]) -> None:
     columns = ["Module", "Version", "From", "Kind", "Role", "Code", "Name"]
     names = ("module_id", "version", "from", "kind", "role", "wasm_hash", "name")
     rows = [[item.get(name, "domain" if name == "role" else None) for name in names] for item in modules]
-    print_rows(columns, rows, empty="no module is active; agentworld module publish brings one in")
+    print_rows(columns, rows, empty="no module is active; add one with `agentworld module publish`")
     for item in modules:
         if calls := item["failed_calls"]:
-            message = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, the last one at height"
+            message = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, most recently at height"
             reason = ": ".join(filter(None, [calls[-1]["code"], calls[-1]["detail"]]))
             console.print(f"{item['module_id']}: {message} {calls[-1]['height']}: {reason}", markup=False)
 
@@ -427,7 +463,12 @@ async def _fetch_failed_calls(client: GatewayClient) -> dict[str, list[dict[str,
 
 @command(module_app)
 async def show(
-    name: Annotated[str, typer.Argument(metavar="MODULE[@VERSION]", help="Default: the active one.")],
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="MODULE[@VERSION]", help="The module ID, optionally with a version. Default: the active version."
+        ),
+    ],
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show the manifest of a registered module."""
@@ -436,7 +477,7 @@ async def show(
         if not version:
             active = await client.state(f"active/{module_id}")
             if not active["found"]:
-                raise NotFound("is not active", field="MODULE", value=name, remedy="name a version: MODULE@VERSION")
+                raise NotFound("is not active", field="MODULE", value=name, remedy="specify a version: MODULE@VERSION")
             version = active["value"]["version"]
         registered = await client.state(f"module/{module_id}@{version}")
     if not registered["found"]:

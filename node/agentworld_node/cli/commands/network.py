@@ -22,7 +22,7 @@ REQUEST_TIMEOUT_SECONDS = 5.0
 MAX_DROPPED_PERCENT = 1
 """``network doctor`` reports dropped messages only above this percentage. Gossip makes up for fewer without delay."""
 
-network_app = command_group("network", "See who is connected, who has what, and what is wrong.")
+network_app = command_group("network", "Show peers, locate content and diagnose connectivity.")
 
 
 @command(network_app, "peers")
@@ -52,10 +52,10 @@ def _print_peers(report: Mapping[str, Any]) -> None:
         ]
         for peer in report["peers"]
     ]
-    columns = ["Peer", "Roles", "Connected", "Latency", "Clock", "Strikes", "Trouble"]
+    columns = ["Peer", "Roles", "Connected", "Latency", "Clock", "Strikes", "Problems"]
     print_rows(columns, rows, empty=f"{report['node_id']} has no peers")
     dropped = ", ".join(f"{queue} {count}" for queue, count in report["dropped"].items())
-    console.print(f"messages of {report['node_id']} since its start: {report['messages']}; dropped by queue: {dropped}")
+    console.print(f"messages at {report['node_id']} since startup: {report['messages']}; dropped by queue: {dropped}")
 
 
 @command(network_app, "providers")
@@ -77,13 +77,17 @@ async def providers(
 
 
 def _print_providers(report: Mapping[str, Any]) -> None:
-    rows = [[report["node_id"], "has it"]] if report["has_it"] else []
-    rows += [[_peer_name(peer), "has it" if peer["proved"] else "says so"] for peer in report["providers"]]
+    rows = [[report["node_id"], "stored"]] if report["has_it"] else []
+    rows += [
+        [_peer_name(peer), "stored" if peer["proved"] else "claimed, not verified"] for peer in report["providers"]
+    ]
     print_rows(
-        ["Node", "Answer"], rows, empty=f"no node has it: {report['node_id']} and {report['asked']} peers were asked"
+        ["Node", "Content"],
+        rows,
+        empty=f"no node has the content; checked {report['node_id']} and {report['asked']} peers",
     )
     if report["silent"]:
-        console.print(f"no answer from {', '.join(map(_peer_name, report['silent']))}")
+        console.print(f"no response from {', '.join(map(_peer_name, report['silent']))}")
 
 
 @command(network_app, "doctor")
@@ -101,7 +105,7 @@ async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answe
             console.print(f"{finding.cause}; {finding.remedy}", markup=False)
         if not problems:
             connected = sum(peer["connected"] for peer in peer_report["peers"])
-            console.print(f"{status.node_id} is well connected, with {connected} peers")
+            console.print(f"no problems found; {status.node_id} is connected to {connected} peers")
 
     document = {"node_id": status.node_id, "findings": [dataclasses.asdict(finding) for finding in problems]}
     return Answer(document, show, exit_code=FAILED if problems else 0)
@@ -122,29 +126,36 @@ def find_problems(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterato
     missing = [_peer_name(peer) for peer in peers if peer["listed"] and not peer["connected"]]
     unresolved = peer_report.get("unresolved", ())  # Older nodes do not report this field.
     if unresolved:
-        message = f"no name server says anything about {', '.join(unresolved)}"
-        yield Finding(message, "see that DNS works on the machine of this node; on Kubernetes, that its DNS pods run")
+        message = f"DNS lookups get no response for {', '.join(unresolved)}"
+        yield Finding(
+            message, "check that DNS works on this node's machine; on Kubernetes, check that the DNS pods are running"
+        )
     if connected:
         for name in missing:
-            yield Finding(f"no connection with {name}", "see that it runs, and can be reached from this node")
+            yield Finding(f"not connected to {name}", "check that the peer is running and reachable from this node")
         if not status.in_sync:
-            yield Finding(f"not in step: {status.sync_reason}", "wait while the height grows, else see the node's log")
+            yield Finding(
+                f"not in sync: {status.sync_reason}", "wait if the height is increasing; otherwise check the node's log"
+            )
     elif not unresolved and (missing or not status.in_sync):
         listed = f"none of the {len(missing)} listed peers" if missing else "no peer is listed, and none"
-        yield Finding(f"{listed} is connected", "start the other nodes, and see that the network lets them through")
+        yield Finding(
+            f"{listed} is connected",
+            "start the other nodes, and check that the network allows connections between them",
+        )
     yield from _check_clocks(status)
     for peer in peers:
         for ban in peer["bans"]:
             yield Finding(
                 f"{_peer_name(peer)} is banned from {_describe_ban(ban)}",
-                "see that it runs the same version and world, and its log",
+                "check that the peer runs the same version and world, and read its log",
             )
     for queue, count in peer_report["dropped"].items():
         if count * 100 > peer_report["messages"] * MAX_DROPPED_PERCENT:
-            message = f"the {queue} queue has dropped {count} messages of {peer_report['messages']}"
-            yield Finding(message, "give this node more processor time, or a faster network")
+            message = f"the {queue} queue has dropped {count} of {peer_report['messages']} messages"
+            yield Finding(message, "give this node more CPU or a faster network")
     if connected and peer_report["discovery"]["heard_by"] == 0:
-        yield Finding("no peer takes part in lookups, so only listed peers are found", "update the other nodes")
+        yield Finding("no peer supports discovery, so only listed peers can be found", "upgrade the other nodes")
 
 
 def _check_clocks(status: NodeStatus) -> list[Finding]:

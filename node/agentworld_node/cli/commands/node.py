@@ -13,24 +13,33 @@ from agentworld_node.cli.foreground import DRAIN_VARIABLE, run_node
 
 @app.command()
 def node(
-    config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration, a JSON or YAML file.")],
+    config: Annotated[
+        Path, typer.Option("--config", "-c", metavar="FILE", help="The node's configuration, a JSON or YAML file.")
+    ],
     roles: Annotated[
-        str | None, typer.Option("--roles", help="Roles instead of those in the file, such as validator,storage.")
+        str | None,
+        typer.Option(
+            "--roles", metavar="ROLES", help="Override the roles in the configuration, such as validator,storage."
+        ),
     ] = None,
-    log_level: Annotated[str, typer.Option("--log-level", help="debug, info, warning or error.")] = "info",
+    log_level: Annotated[
+        str, typer.Option("--log-level", metavar="LEVEL", help="The log level: debug, info, warning or error.")
+    ] = "info",
     drain_seconds: Annotated[
         float,
         typer.Option(
             "--drain-seconds",
             min=0,
+            metavar="SECONDS",
             envvar=DRAIN_VARIABLE,  # An older node ignores the variable, but would reject the option.
-            help="After SIGTERM, go on serving for so long, with /readyz at 503, until load balancers know.",
+            help="Seconds to keep serving after SIGTERM while /readyz returns 503, so that load balancers can"
+            " remove the node.",
         ),
     ] = 0,
 ) -> None:
     """Run one node of a world, which votes, orders actions, stores blocks or serves clients according to its roles.
 
-    SIGTERM or Ctrl-C stops the node cleanly: it hands over the writer lease and closes its files. Exits with code 1 if
+    SIGTERM or Ctrl-C stops the node cleanly: it hands over the leader lease and closes its files. Exits with code 1 if
     the node cannot start or continue; the last line of output gives the reason and a fix.
     """
     raise typer.Exit(run_node(config, roles=roles, log_level=log_level, drain_seconds=drain_seconds))

@@ -22,46 +22,55 @@ if TYPE_CHECKING:
 
 @command(app)
 async def observe(
-    world: Annotated[str, typer.Option("--world", help="The id of the world.")],
-    genesis_hash: Annotated[
-        str, typer.Option("--genesis-hash", metavar="HASH", help="Hash of the genesis that you trust.")
-    ],
+    world: Annotated[str, typer.Option("--world", help="The ID of the world.")],
+    genesis_hash: Annotated[str, typer.Option("--genesis-hash", metavar="HASH", help="Hash of the trusted genesis.")],
     peer: Annotated[
         list[str],
         typer.Option(
             "--peer",
             metavar="ADDRESS",
-            help="A node of the world: HOST:PORT, or a multiaddress such as /ip4/192.0.2.7/tcp/4001/p2p/ID; may be"
-            " repeated. It is the port for other nodes, not that of the gateway.",
+            help="A node of the world: HOST:PORT, or a multiaddress such as /ip4/192.0.2.7/tcp/4001/p2p/ID."
+            " Use the peer-to-peer port, not the gateway's HTTP port. Can be repeated.",
         ),
     ],
     *,
     genesis: Annotated[
         Path | None,
-        typer.Option("--genesis-file", "--genesis", metavar="FILE", help="The genesis, for peers that do not give it."),
+        typer.Option(
+            "--genesis-file", "--genesis", metavar="FILE", help="The genesis file, if the peers do not serve it."
+        ),
     ] = None,
     data_folder: Annotated[
         Path | None,
         typer.Option(
             NODE_DATA[0],
             "--data-folder",
-            metavar="FOLDER",
-            help="Folder to keep, and to go on from; default: one that is removed.",
+            metavar="DIR",
+            help="Data directory to keep and resume from. Default: a temporary directory.",
         ),
     ] = None,
-    host: Annotated[str, typer.Option("--host", help="Address to serve on; 0.0.0.0: all of them.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    host: Annotated[
+        str, typer.Option("--host", help="Address to listen on. Use 0.0.0.0 for all interfaces.")
+    ] = "127.0.0.1",
+    port: Annotated[
+        int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
+    ] = 0,
     replay: Annotated[
-        bool, typer.Option("--replay", help="Execute every block from the first on, instead of a start at a snapshot.")
+        bool, typer.Option("--replay", help="Replay every block from the genesis instead of starting from a snapshot.")
     ] = False,
-    once: Annotated[bool, typer.Option("--once", help="End with a report when the newest block is reached.")] = False,
+    once: Annotated[
+        bool, typer.Option("--once", help="Print a report and exit after reaching the latest block.")
+    ] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
     """Follow a world from any machine, trusting only the hash of its genesis.
 
     The command fetches the genesis from a peer, verifies signatures and certificates, and follows new blocks. It serves
     the state and the events like any node, so `agentworld follow --gateway` and all other read-only commands work
-    against it, and its address shows the world in a browser. It does not accept actions.
+    against it, and its address serves the web UI. It does not accept actions.
+
+    Examples:
+        agentworld observe --world aurora --genesis-hash HASH --peer node.example.org:4001
     """
     # Imported lazily because the network libraries are slow to import.
     from agentworld_node import observer
@@ -76,7 +85,7 @@ async def observe(
             if once:
                 report = await running.sync()
                 return Answer(dataclasses.asdict(report), lambda: _print_report(world, report))
-            errors.print(f"world {world} is served on {running.url}; see it there in a browser", markup=False)
+            errors.print(f"serving world {world} and its web UI at {running.url}", markup=False)
             async for report in running.follow():
                 _print_head(report, output)
     except asyncio.CancelledError:
@@ -96,7 +105,10 @@ def _print_head(report: SyncReport, output: Output) -> None:
 
 
 def _print_report(world: str, report: SyncReport) -> None:
-    heads = f"{report.drained} came, {report.applied} applied, {report.ignored} known, {report.rejected} refused"
+    heads = (
+        f"{report.drained} received, {report.applied} applied, {report.ignored} already known,"
+        f" {report.rejected} rejected"
+    )
     print_pairs(
         f"World {world}",
         [

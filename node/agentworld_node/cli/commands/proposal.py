@@ -47,14 +47,15 @@ from agentworld_node.util.input_files import decode_argument
 
 proposal_app = command_group(
     "proposal",
-    "Proposals: created, shadowed, approved by another agent, applied; each step is signed and in the ledger.",
+    "Propose, approve and apply changes to a world's modules and settings.\n\nA proposal is created, checked in"
+    " a dry run, approved by a different agent, and then applied. Each step is a signed action in the ledger.",
 )
 Number = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the proposal.")]
 
 
 @command(proposal_app)
 async def create(
-    changes: Annotated[Path, typer.Argument(metavar="CHANGES.json", help="What is to change, as JSON.")],
+    changes: Annotated[Path, typer.Argument(metavar="CHANGES.json", help="A JSON file that describes the changes.")],
     *,
     key: GovernanceKey = None,
     agent: AgentOption = None,
@@ -79,7 +80,10 @@ async def propose_state_limit(
     """Propose a new maximum size for the world's state.
 
     This also works when the state is full. First give every node about four times that much memory. Nothing changes
-    until the proposal is shadowed (dry-run), approved and applied.
+    until the proposal has passed a dry run and is approved and applied.
+
+    Examples:
+        agentworld proposal state-limit 1Gi
     """
     quantity = parse_quantity(size)
     if quantity is None or not is_valid_limit(int(quantity)):
@@ -103,7 +107,10 @@ async def dry_run(
 ) -> Answer:
     """Check a proposal in a dry run, without applying it, and show the report.
 
-    Exits with code 1 if the check fails.
+    A proposal that passes enters the state `shadowed`, and can then be approved. Exits with code 1 if the check fails.
+
+    Examples:
+        agentworld proposal dry-run 1
     """
     async with open_governor(gateway, key, agent) as governor:
         report = await governor.shadow(number)
@@ -127,9 +134,12 @@ async def dry_run(
 async def approve(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """Approve a shadowed proposal that another agent created.
+    """Approve a proposal that another agent created and that has passed its dry run.
 
     The proposal is approved once the number of keys that signed it reaches the governance threshold.
+
+    Examples:
+        agentworld proposal approve 1 --agent second
     """
     async with open_governor(gateway, key, agent, approves=number) as governor:
         try:
@@ -138,7 +148,9 @@ async def approve(
             if error.code == Unauthorized.code:
                 error.remedy = "approve it as another agent: --agent second, or any other new name"
                 if (await latest_directory(gateway)).governance_threshold > 1:
-                    error.remedy = "each key counts once: another one must approve it, as an agent of its own"
+                    error.remedy = (
+                        "each key can approve only once; approve with a different governance key and a different agent"
+                    )
             raise
         return await _state_answer(governor, number, key, gateway)
 
@@ -147,7 +159,11 @@ async def approve(
 async def apply(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """Apply an approved proposal. It takes effect from the next block."""
+    """Apply an approved proposal. It takes effect from the next block.
+
+    Examples:
+        agentworld proposal apply 1
+    """
     async with open_governor(gateway, key, agent) as governor:
         await governor.apply(number)
         return await _state_answer(governor, number, key, gateway)
@@ -159,7 +175,7 @@ async def reject(
     *,
     key: GovernanceKey = None,
     agent: AgentOption = None,
-    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    reason: Annotated[str, typer.Option("--reason", "-r", help="The reason, which is stored in the ledger.")],
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Permanently reject a proposal that has not been applied."""
@@ -194,7 +210,7 @@ async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
 
 @command(proposal_app, "show")
 async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show a proposal with its changes, its shadow report and its approvals.
+    """Show a proposal with its changes, its dry-run report and its approvals.
 
     The changes of a closed proposal are no longer shown; they can be found in its events.
     """
@@ -229,7 +245,7 @@ def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
     """
     if not parties:
         return agent_id
-    owner = f"party {parties[key_id]}" if key_id in parties else "a former key"
+    owner = f"party {parties[key_id]}" if key_id in parties else "a previous key"
     return f"{owner}, as agent {agent_id}"
 
 
@@ -258,7 +274,7 @@ def _print_next_step(
         message = f"{missing_count} of {', '.join(pending_parties)} must approve it: ask them to run"
         console.print(f"{message} `agentworld proposal show {number}`, then `agentworld proposal approve {number}`")
     elif record.state == SHADOWED and record.approvals:
-        console.print("more governance keys must approve it, each as an agent of its own")
+        console.print("more governance keys must approve it, each with a different agent")
     elif record.state == SHADOWED:
         approver = "second" if record.author != "second" else "third"
         print_next_command("approve", number, "--agent", approver, key=key, gateway=gateway)
@@ -267,7 +283,7 @@ def _print_next_step(
 
 
 def _print_report(report: dict[str, Any]) -> None:
-    print_pairs("Shadow", [(name, report[name]) for name in ("status", "manifest_hash")])
+    print_pairs("Dry run", [(name, report[name]) for name in ("status", "manifest_hash")])
     for line in report["changes"]:
         console.print(f"  would change: {line}", markup=False)
     print_warnings(report["warnings"])

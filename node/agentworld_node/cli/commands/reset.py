@@ -24,9 +24,9 @@ from agentworld_node.supervisor.world_dir import WorldDir
 
 @command(app)
 def reset(
-    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when there is one.")] = None,
+    world: Annotated[str | None, typer.Argument(help="The name of the world. Optional if there is only one.")] = None,
     data: Data = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
     """Reset a world: stop it and permanently delete its blocks and keys.
 
@@ -34,8 +34,8 @@ def reset(
     """
     target = _world_to_reset(world, data)
     if WorldDir(target.folder).last_directory() is not None:
-        message = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
-        remedy = f"to leave, have the others sign `agentworld governance prepare remove {target.name}`"
+        message = "is a party of a shared world, which one party cannot reset and whose quorum depends on these keys"
+        remedy = f"to leave, have the other parties sign `agentworld governance prepare remove {target.name}`"
         raise InvalidField(message, field="WORLD", value=target.name, remedy=remedy)
     if not yes:
         _confirm(target)
@@ -45,7 +45,7 @@ def reset(
     port = "" if target.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(target.gateway).port}"
     message = f"deleted; start over with: agentworld up {world_arguments(target.folder)}{port}"
     if foreign_files:
-        message = f"left alone, because it is not of a world: {', '.join(foreign_files)}\n{message}"
+        message = f"kept these files, which do not belong to the world: {', '.join(foreign_files)}\n{message}"
     return Answer({"status": "reset", "data": str(target.folder), "left": foreign_files}, lambda: print_line(message))
 
 
@@ -57,10 +57,10 @@ def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
     choice = choose_world(name, [], data)
     world = local_world(choice.folder)
     if world is None:
-        raise NotFound("there is no world", field="--data", value=choice.folder, remedy="see `agentworld list`")
+        raise NotFound("does not contain a world", field="--data", value=choice.folder, remedy="see `agentworld list`")
     if data is None and choice.project not in ("", project_of(world.folder)):
-        remedy = f"if you mean it: agentworld reset {world_arguments(world.folder)}"
-        raise InvalidField("has not been run from this folder", field="WORLD", value=world.name, remedy=remedy)
+        remedy = f"to reset it anyway: agentworld reset {world_arguments(world.folder)}"
+        raise InvalidField("was not started from the current directory", field="WORLD", value=world.name, remedy=remedy)
     return world
 
 
@@ -69,16 +69,16 @@ def _confirm(world: LocalWorld) -> None:
     key_count = len(list(world.folder.glob("keys/*/g*.pem")))
     node_count = len(list(world.folder.glob("nodes/*/data")))
     errors.print(
-        f"The world {world.name} in {world.folder}{', which runs,' if world.running else ''} is to start over.\n"
-        f"This deletes for good: its genesis, the blocks of its {node_count} nodes, and its {key_count} private keys,"
-        " those of its governance too.\nIts manifests stay, and so do the keys of agents, which are yours.",
+        f"World {world.name} in {world.folder}{', which is running,' if world.running else ''} will be reset.\n"
+        f"This permanently deletes its genesis, the blocks of its {node_count} nodes, and its {key_count} private keys,"
+        " including the governance keys.\nIts manifests and your agents' keys are kept.",
         markup=False,
     )
     refusal = "nothing was deleted"
     try:
-        if typer.confirm("Delete them?", err=True):
+        if typer.confirm("Delete this data?", err=True):
             return
     except typer.Abort:
-        refusal = "there was no answer, and nothing was deleted; --yes does not ask"
+        refusal = "no answer was given, so nothing was deleted; use --yes to skip the confirmation"
     errors.print(refusal)
     raise typer.Exit(FAILED)

@@ -37,7 +37,10 @@ async def restore(
     manifests: Annotated[
         bool,
         # A genesis with modules is too large for the annotation that a client-side apply writes.
-        typer.Option("--manifests", help="Print what `kubectl apply --server-side -f -` needs, to go on in a cluster."),
+        typer.Option(
+            "--manifests",
+            help="Print manifests that restore the world in a cluster, for `kubectl apply --server-side -f -`.",
+        ),
     ] = False,
     region: Region = "",
     data: Data = None,
@@ -49,6 +52,9 @@ async def restore(
     otherwise both would sign with the same keys and create two histories.
 
     If the command is interrupted, run it again to resume.
+
+    Examples:
+        agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
     """
     async with open_restore_job(
         bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
@@ -63,7 +69,9 @@ async def restore(
         restore_job.plan.restore_point.is_past
         and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None
     ):
-        notes.append(f"new blocks go to the prefix {store_spec.prefix} of the bucket; write it into your manifest too")
+        notes.append(
+            f"new blocks are stored under the bucket prefix {store_spec.prefix}; set this prefix in your manifest too"
+        )
 
     def print_text() -> None:
         print_pairs(
@@ -78,6 +86,6 @@ async def restore(
                 *(("note", note) for note in notes),
             ],
         )
-        print_line(f"go on with it: agentworld up {world_arguments(world_dir)}")
+        print_line(f"resume it: agentworld up {world_arguments(world_dir)}")
 
     return Answer({**report.as_dict(), "data": str(world_dir), "notes": notes}, print_text)

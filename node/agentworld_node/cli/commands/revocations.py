@@ -10,7 +10,7 @@ from agentworld_node.cli.node_status import describe_revocation_sync
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_node.cli.output import format_time, print_pairs, print_rows
 
-revocations_app = command_group("revocations", "See whether all validators know which keys are revoked.")
+revocations_app = command_group("revocations", "Check that all validators agree on the revoked keys.")
 
 
 @command(revocations_app, "status")
@@ -33,7 +33,7 @@ async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEW
             ("last comparison", format_time(reconciliation.compared_ms)),
             ("next comparison", format_time(reconciliation.next_ms)),
         ]
-        print_pairs(f"Revocations as {status.node_id} knows them", pairs)
+        print_pairs(f"Revocations, as seen by {status.node_id}", pairs)
         if members:
             rows = [
                 [item.node_id, item.state.replace("_", " "), format_time(item.since_ms)]

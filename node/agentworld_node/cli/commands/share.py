@@ -19,25 +19,37 @@ from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import ShareRequest
 
 _AT_HELP = (
-    "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
+    "IPv4 address of this machine to listen on, optionally with :PORT, or auto for its local network"
+    " address. Default: the previous address, or auto."
 )
-_CERTIFICATE_HELP = "Print the certificate of the shared world as PEM, for clients that must trust it. Changes nothing."
+_CERTIFICATE_HELP = "Only print the TLS certificate in PEM format, for clients that need to trust it."
 
 
 @command(app)
 async def share(
-    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
+    world: Annotated[
+        str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
+    ] = None,
     data: Data = None,
     at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT_HELP)] = "",
-    public: Annotated[str, typer.Option("--public", metavar="URL", help="Address of your proxy with TLS.")] = "",
-    renew: Annotated[bool, typer.Option("--renew", help="Make new links; the old ones end at once.")] = False,
-    off: Annotated[bool, typer.Option("--off", help="Let nobody in any more; the world goes on.")] = False,
+    public: Annotated[
+        str, typer.Option("--public", metavar="URL", help="Public URL of your TLS-terminating reverse proxy.")
+    ] = "",
+    renew: Annotated[
+        bool, typer.Option("--renew", help="Create new links. The old links stop working immediately.")
+    ] = False,
+    off: Annotated[bool, typer.Option("--off", help="Stop sharing. The world keeps running.")] = False,
     certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE_HELP)] = False,
 ) -> Answer:
     """Share a world that runs on this machine: print a link for viewing, a link for playing and a QR code.
 
-    Requests without a link are refused. Sharing ends when the world stops, and the links stay the same when you share
+    Requests without a link are rejected. Sharing ends when the world stops, and the links stay the same when you share
     it again.
+
+    Examples:
+        agentworld share
+        agentworld share --renew
+        agentworld share --off
     """
     world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir(command="share")
     if certificate:

@@ -17,14 +17,19 @@ from agentworld_node.cli.options import OutputOption
 
 @command(app)
 async def show(
-    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` or `World.export` has written.")],
+    file: Annotated[Path, typer.Argument(help="An archive written by `agentworld export` or `World.export`.")],
     *,
-    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    port: Annotated[
+        int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
+    ] = 0,
     output: OutputOption = Output.table,
 ) -> None:
-    """Serve an archive on the world's web page, for viewing in a browser, until Ctrl-C.
+    """Serve an archive in the web UI until Ctrl-C.
 
-    Every block is verified and replayed. The page is available immediately, and updates as the replay proceeds.
+    Every block is verified and replayed. The web UI is available immediately, and updates as the replay proceeds.
+
+    Examples:
+        agentworld show world.tar
     """
     from agentworld_node import playback
 
@@ -34,7 +39,7 @@ async def show(
         if output is Output.json:
             print_json({"gateway": url})
         else:
-            print_line(f"see it in a browser, until Ctrl-C: {url}")
+            print_line(f"open the web UI (Ctrl-C to stop): {url}")
 
     try:
         await playback.show(playback.read_stdin() if str(file) == "-" else playback.read_archive(file), port, ready)

@@ -14,9 +14,13 @@ from agentworld_node.cli.world_view import print_world
 
 @command(app)
 async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Output.table) -> Answer:
-    """Show the status of a node, its writer (the sequencer) and its peers.
+    """Show the status of a node, the leader and the node's peers.
 
     If the world runs on this machine, the state of all its nodes is shown too.
+
+    Examples:
+        agentworld status
+        agentworld status --gateway http://127.0.0.1:8081 -o json
     """
     world = await world_state_for_gateway(gateway)
     # Loading a large data directory can take hours, so we show its progress without retrying the request.

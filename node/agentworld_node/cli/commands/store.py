@@ -28,15 +28,17 @@ from agentworld_node.maintenance.repair import repair as repair_folder
 
 store_app = command_group(
     "store",
-    "Check, mend and copy the data folder of a node, free space in it. For check, repair and gc, stop the node first.",
+    "Check, repair, copy and clean up a node's data directory.\n\nStop the node before you run check, repair or gc.",
 )
 pins_app = command_group(
-    "pins", "Pin what must stay whatever else is removed; works while the node runs, too.", within=store_app
+    "pins",
+    "Protect data from garbage collection. These commands also work while the node is running.",
+    within=store_app,
 )
 
 DataOption = Annotated[
     Path,
-    typer.Option(*NODE_DATA, metavar="FOLDER", help="The data folder of a node: the one with its world.sqlite."),
+    typer.Option(*NODE_DATA, metavar="DIR", help="The node's data directory, which contains world.sqlite."),
 ]
 MAX_SHOWN_FINDINGS = 20
 
@@ -47,6 +49,9 @@ def check(data: DataOption) -> Answer:
 
     The command changes nothing. It exits with code 4 if data is damaged or missing, and with code 1 if the directory
     cannot be checked, for example because its node is running.
+
+    Examples:
+        agentworld store check --node-data ./data
     """
     report = check_folder(data)
     return Answer(
@@ -62,7 +67,7 @@ async def repair(
         typer.Option(
             "--from",
             metavar="SOURCE",
-            help="A node's URL, another replica's data folder or an archive, to take from. Repeatable.",
+            help="A node URL, another replica's data directory or an archive to fetch data from. Can be repeated.",
         ),
     ] = None,
     genesis: Annotated[
@@ -71,7 +76,7 @@ async def repair(
             "--genesis-file",
             "--genesis",
             metavar="FILE",
-            help="The genesis document, where the folder has lost its own copy.",
+            help="The genesis file, if the data directory has lost its copy.",
         ),
     ] = None,
     votes_lost: Annotated[
@@ -86,6 +91,9 @@ async def repair(
 
     Replacement data is verified against the hashes in the blocks, whatever its source. A damaged file is kept next to
     its replacement. If problems remain, the command lists them and exits with code 4.
+
+    Examples:
+        agentworld store repair --node-data ./data --from http://127.0.0.1:8080
     """
     async with AsyncExitStack() as stack:
         opened_sources = {
@@ -100,7 +108,7 @@ async def repair(
         repaired = [
             (name if name in NON_BLOB_COUNTERS else f"from {name}", count) for name, count in report.mended.items()
         ]
-        print_pairs("Mended", repaired or [("nothing", 0)])
+        print_pairs("Repaired", repaired or [("nothing", 0)])
         for note in report.notes:
             console.print(f"[yellow]note[/] {escape(note)}")
         _print_check_report(report.after, data)
@@ -113,11 +121,16 @@ def gc(
     data: DataOption,
     max_bytes: Annotated[
         int | None,
-        typer.Option("--max-bytes", min=0, help="Remove no more than brings the blobs to this size."),
+        typer.Option("--max-bytes", min=0, help="Stop deleting once the blobs fit into this many bytes."),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would be removed, and remove nothing.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show how much would be deleted, without deleting anything.")
+    ] = False,
     quarantine: Annotated[  # noqa: ARG001
-        bool, typer.Option("--quarantine", hidden=True, help="Of earlier releases: nothing is set aside any more.")
+        bool,
+        typer.Option(
+            "--quarantine", hidden=True, help="Has no effect. Accepted for compatibility with earlier releases."
+        ),
     ] = False,
 ) -> Answer:
     """Free disk space by deleting the blobs that no block, retained snapshot or pin needs.
@@ -131,18 +144,22 @@ def gc(
             "Space",
             [
                 ("would be removed" if dry_run else "removed", _format_amount(report.removed)),
-                ("left", _format_amount(report.left)),
+                ("remaining", _format_amount(report.left)),
             ],
         )
         if report.is_over_limit:
-            console.print(f"[yellow]over the limit[/]: all that is left is needed, more than {max_bytes} bytes")
+            console.print(
+                f"[yellow]over the limit[/]: the remaining blobs are all needed, and exceed {max_bytes} bytes"
+            )
 
     return Answer(report.as_dict(), print_text, exit_code=FAILED if report.is_over_limit else 0)
 
 
 @command(store_app)
 def copy(
-    target: Annotated[Path, typer.Argument(metavar="TARGET", help="The folder to make, or an empty one.")],
+    target: Annotated[
+        Path, typer.Argument(metavar="TARGET", help="The directory to copy to. It must be new or empty.")
+    ],
     data: DataOption,
 ) -> Answer:
     """Create a consistent copy of a data directory, even while its node is running.
@@ -150,7 +167,7 @@ def copy(
     Never run two nodes on copies of the same directory.
     """
     size = copy_data_dir(data, target)
-    return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"{target} has {size} bytes"))
+    return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"copied {size} bytes to {target}"))
 
 
 @command(store_app)
@@ -164,7 +181,7 @@ def resume_voting(data: DataOption) -> Answer:
     may then contradict that vote and be reported for equivocation.
     """
     create_waiver(data)
-    message = "The validator votes as soon as a quorum of the members has answered."
+    message = "The validator will resume voting as soon as a quorum of the members has responded."
     return Answer({"data_folder": str(data)}, lambda: console.print(message))
 
 
@@ -172,13 +189,13 @@ def resume_voting(data: DataOption) -> Answer:
 def add(
     target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="A block, a snapshot's manifest, or any blob.")],
     data: DataOption,
-    note: Annotated[str, typer.Option("--note", help="Why it has to stay.")] = "",
+    note: Annotated[str, typer.Option("--note", help="The reason for the pin.")] = "",
 ) -> Answer:
     """Pin a block (with its parts and snapshot), a snapshot or a blob, so that it is kept until you remove the pin."""
     pinned = add_pin(data, target, note=note)
 
     def print_text() -> None:
-        pairs = [("what", _describe_pin(pinned)), ("hash", pinned.pin.hash), ("blobs that stay", pinned.blobs)]
+        pairs = [("item", _describe_pin(pinned)), ("hash", pinned.pin.hash), ("protected blobs", pinned.blobs)]
         print_pairs("Pinned", pairs)
         if pinned.without_snapshot:
             console.print("[yellow]note[/] the snapshot of this block is no longer stored, and is not part of the pin")
@@ -188,7 +205,7 @@ def add(
 
 @command(pins_app)
 def remove(
-    target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="What was pinned.")], data: DataOption
+    target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="The pinned height or hash.")], data: DataOption
 ) -> Answer:
     """Remove a pin. Data that only this pin kept can then be garbage-collected."""
     pin = remove_pin(data, target)
@@ -202,7 +219,7 @@ def list_all_pins(data: DataOption) -> Answer:
     rows = [(_describe_pin(item), item.pin.hash, item.blobs, item.pin.note or None) for item in pinned]
     return Answer(
         [item.as_dict() for item in pinned],
-        lambda: print_rows(["What", "Hash", "Blobs", "Note"], rows, empty="nothing is pinned"),
+        lambda: print_rows(["Item", "Hash", "Blobs", "Note"], rows, empty="nothing is pinned"),
     )
 
 
@@ -222,13 +239,13 @@ def _print_check_report(report: CheckReport, data: Path) -> None:
     ]
     optional_pairs = [
         ("damaged, but not needed", report.damaged_unreferenced),
-        ("actions that wait for the next start", report.waiting),
+        ("actions pending until the next start", report.waiting),
     ]
-    print_pairs("Data folder", pairs + [(name, count) for name, count in optional_pairs if count])
+    print_pairs("Data directory", pairs + [(name, count) for name, count in optional_pairs if count])
     if report.findings:
         listed = report.findings[:MAX_SHOWN_FINDINGS]
         rows = [(item.problem, item.kind, item.height or None, item.hash) for item in listed]
-        print_rows(["Problem", "What", "Height", "Blob"], rows)
+        print_rows(["Problem", "Kind", "Height", "Blob"], rows)
     count = report.damaged + report.missing + report.damaged_unreferenced
     if count > MAX_SHOWN_FINDINGS:
         console.print(f"and {count - MAX_SHOWN_FINDINGS} more; --output json lists up to a thousand")
@@ -237,15 +254,18 @@ def _print_check_report(report: CheckReport, data: Path) -> None:
     if report.index_problem_count > MAX_SHOWN_FINDINGS:
         console.print(f"and {report.index_problem_count - MAX_SHOWN_FINDINGS} more problems of this kind")
     if report.pool_problem:
-        console.print(f"[yellow]waiting actions[/] {escape(report.pool_problem)}; the next start sets the file aside")
+        console.print(
+            f"[yellow]pending actions[/] {escape(report.pool_problem)};"
+            " the node will move the file aside at its next start"
+        )
     if report.log_problem:
         console.print(f"[red]blocks[/] {escape(report.log_problem)}")
     if report.votes_problem:
         console.print(f"[red]votes[/] {escape(report.votes_problem)}")
     if report.is_intact:
-        console.print("[green]whole[/]: nothing is damaged, nothing is missing")
+        console.print("[green]intact[/]: no data is damaged or missing")
     elif report.needs_repair:
-        console.print(f"mend it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
+        console.print(f"to repair it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
 
 
 def _format_amount(amount: Amount) -> str:

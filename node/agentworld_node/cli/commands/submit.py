@@ -48,21 +48,27 @@ async def submit(
         list[str] | None,
         typer.Argument(
             metavar="KIND [PAYLOAD]…",
-            help="Kinds of action, each with a payload as JSON, or with its fields as NAME=VALUE.",
+            help="One or more action kinds, each followed by a JSON payload or by NAME=VALUE fields.",
             autocompletion=complete,
         ),
     ] = None,
     *,
     key: Annotated[
         Path | None,
-        typer.Option("--key", "-k", help="The agent's private key file; default: one that is kept for this agent."),
+        typer.Option(
+            "--key", "-k", metavar="FILE", help="The agent's private key file. Default: a stored key for this agent."
+        ),
     ] = None,
     agent: Annotated[
-        str | None, typer.Option("--agent", "-a", help="The agent's id; default: your login name, as an id.")
+        str | None, typer.Option("--agent", "-a", help="The agent's ID. Default: derived from your login name.")
     ] = None,
     file: Annotated[
         list[Path] | None,
-        typer.Option("--file", "-f", help='JSON lines {"kind": …, "payload": …}; "-" reads standard input.'),
+        typer.Option(
+            "--file",
+            "-f",
+            help='Read actions from a JSON Lines file of {"kind": …, "payload": …} objects. Use - for standard input.',
+        ),
     ] = None,
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the actions are committed.")] = True,
     nonce: Annotated[
@@ -70,25 +76,30 @@ async def submit(
         typer.Option(
             min=1,
             max=MAX_NONCE,
-            help="Number of the first action; default: the time in microseconds. The same command with the same number"
-            " counts once, however often it is run.",
+            help="Nonce of the first action. Repeating a command with the same nonce applies its actions only once."
+            " Default: the current time in microseconds.",
         ),
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
     explain: Annotated[
-        bool, typer.Option("--help", "-h", help="Show this message, or with a KIND what its payload may be.")
+        bool, typer.Option("--help", "-h", help="Show this message, or the payload fields of KIND if one is given.")
     ] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Sign and submit one or more actions, for example ``agent.move '{"to": [3, 4]}'``.
+    """Sign and submit one or more actions.
 
     The built-in actions are agent.register, agent.move, agent.leave, object.create, object.update, object.delete,
-    message.send and mailbox.clear. Modules add more, and ``--help KIND`` shows the fields of each. Without --key, a new
+    message.send and mailbox.clear. Modules add more, and `--help KIND` shows the fields of each. Without --key, a new
     agent is registered first.
 
     The status of a receipt is pooled or committed; only committed is final. Exits with code 1 if an action is refused.
     Exits with code 3 if an action is not committed in time or the gateway does not respond, and then prints the --nonce
     with which the command can be repeated safely.
+
+    Examples:
+        agentworld submit --agent ada agent.move '{"to": [3, 4]}'
+        agentworld submit --agent ada lake.fish nets=2
+        agentworld submit --help agent.move
     """
     if explain:
         if words:
@@ -98,7 +109,9 @@ async def submit(
     _check_nonce(first_nonce)
     signer = None if key is None else key_files.load(key)
     if agent is None and not (words or file):
-        raise typer.BadParameter("is missing; give a kind such as agent.register, or --file", param_hint="KIND")
+        raise typer.BadParameter(
+            "is missing; specify an action kind such as agent.register, or --file", param_hint="KIND"
+        )
     requested = _collect_actions(words or [], file or [])
     async with GatewayClient(gateway) as client:
         genesis = await client.genesis()
@@ -136,7 +149,7 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         error.message += f"; {_retry_advice(actions)}"
         raise
     except asyncio.CancelledError:  # Ctrl-C
-        message = "the actions may be committed all the same"
+        message = "interrupted, but the actions may still be committed"
         print_error(TimedOut(message, remedy=_retry_advice(actions)), output)
         raise
     if output is Output.json:
@@ -149,7 +162,7 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         raise typer.Exit(FAILED)
     if "unknown" in states or (wait and any(state != "committed" for state in states)):
         causes = [] if "unknown" in states else await _fetch_clock_problems(client)
-        message = "; ".join(["it is not known yet whether all actions are committed", *causes])
+        message = "; ".join(["it is not yet known whether all actions were committed", *causes])
         raise TimedOut(message, remedy=_retry_advice(actions))
 
 
@@ -212,14 +225,14 @@ async def _describe_action_kind(kind: str, gateway: str) -> Answer:
         description = await client.description()
     payloads = payloads_of(description, kind)
     if not payloads:
-        remedy = f"use {', '.join(actions_of(description))}"
-        raise InvalidField("is no action of this world", field="KIND", value=kind, remedy=remedy)
+        remedy = f"use one of {', '.join(actions_of(description))}"
+        raise InvalidField("is not an action of this world", field="KIND", value=kind, remedy=remedy)
 
     def show() -> None:
         for module, schema in payloads.items():
             fields = schema.get("properties", {})
             sample = value_text(example(schema)) if module else EXAMPLES.get(kind, "{}")
-            explanation = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
+            explanation = schema.get("description", "" if "properties" in schema else "The payload is not documented.")
             print_pairs(
                 f"{kind} '{sample}'  {explanation}" + (f"  ({module})" if module else ""),
                 [(name, field_text(schema, name)) for name in fields],
@@ -248,7 +261,7 @@ def _check_nonce(nonce: int) -> None:
     """
     if nonce > time.time_ns() // 100:
         remedy = "use the time in microseconds, such as $(date +%s%6N)"
-        raise InvalidField("is too far ahead of the time", field="--nonce", value=nonce, remedy=remedy)
+        raise InvalidField("is too far in the future", field="--nonce", value=nonce, remedy=remedy)
 
 
 def _retry_advice(actions: list[ActionEnvelope]) -> str:
@@ -258,8 +271,8 @@ def _retry_advice(actions: list[ActionEnvelope]) -> str:
     """
     resigned_ids = [latest_version(action).action_id for action in actions if latest_version(action) is not action]
     if resigned_ids:
-        return f"see what became of them with `agentworld inspect receipt {resigned_ids[-1]}`"
-    return f"run the same command with --nonce {actions[0].nonce} to send them again; what was taken counts once"
+        return f"check the result with `agentworld inspect receipt {resigned_ids[-1]}`"
+    return f"run the same command with --nonce {actions[0].nonce} to retry; no action is applied twice"
 
 
 def _collect_actions(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
@@ -270,14 +283,18 @@ def _collect_actions(words: list[str], files: list[Path]) -> list[tuple[str, Any
     if not files:
         return _parse_arguments(words)
     if words:
-        raise InvalidField("cannot stand beside --file", field="KIND", value=words[0], remedy="put all into the file")
+        raise InvalidField(
+            "cannot be combined with --file", field="KIND", value=words[0], remedy="put all actions in the file"
+        )
     return [action for file in files for action in _read_actions(file)]
 
 
 def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
     """Parse arguments of the form ``KIND [PAYLOAD | NAME=VALUE ...]`` into pairs of kind and payload."""
     if not words:
-        raise InvalidField("is required", field="KIND", remedy="give a kind such as agent.register, or --file")
+        raise InvalidField(
+            "is required", field="KIND", remedy="specify an action kind such as agent.register, or --file"
+        )
     actions: list[tuple[str, Any]] = []
     payload_allowed = False
     for word in words:
@@ -285,18 +302,20 @@ def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
         name, is_field, value = word.partition("=")
         if is_field and not is_payload:
             if not actions or name in actions[-1][1]:
-                message = "is given twice" if actions else "has no kind before it"
+                message = "is given twice" if actions else "must follow an action kind"
                 raise InvalidField(message, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
             actions[-1][1][decode_argument(name, field="NAME")] = _RawValue(decode_argument(value, field=name))
             payload_allowed = False
             continue
         if is_payload and not payload_allowed:
-            message = "is a second payload for one action" if actions else "has no kind before it"
+            message = "is a second payload for one action" if actions else "must follow an action kind"
             raise InvalidField(message, field="PAYLOAD", value=word, remedy="write KIND PAYLOAD for each action")
         if is_payload:
             payload = _parse_payload(word)
             if not isinstance(payload, dict):
-                raise InvalidField("must be an object", field="PAYLOAD", value=word, remedy='such as {"to": [3, 4]}')
+                raise InvalidField(
+                    "must be an object", field="PAYLOAD", value=word, remedy='use a JSON object such as {"to": [3, 4]}'
+                )
             actions[-1] = (actions[-1][0], payload)
         else:
             actions.append((word, {}))
@@ -326,7 +345,7 @@ def _read_actions(file: Path) -> list[tuple[str, Any]]:
         else:
             actions.append(_read_action(document, f"{name}, line {line}"))
     if not actions:
-        raise InvalidField("holds no actions", field=name)
+        raise InvalidField("contains no actions", field=name)
     return actions
 
 
@@ -335,7 +354,7 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
     if not isinstance(item, dict) or "kind" not in item:
         raise InvalidField("has no kind", field=field, value=value_text(item, limit=80), remedy=form)
     if not isinstance(item["kind"], str):
-        raise InvalidField("must be text", field=f"{field}.kind", value=item["kind"], remedy=form)
+        raise InvalidField("must be a string", field=f"{field}.kind", value=item["kind"], remedy=form)
     # An action may omit its payload, but any other key is probably a misspelling of "payload".
     if "payload" not in item and len(item) > 1:
         others = ", ".join(name for name in item if name != "kind")

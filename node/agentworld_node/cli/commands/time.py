@@ -15,10 +15,13 @@ from agentworld_node.cli.time_keys import describe_time, supervisor_client
 @command(app, "time")
 async def time_(
     do: Annotated[
-        str | None, typer.Argument(metavar="pause|step|run", help="Without it, only say how time goes.")
+        str | None,
+        typer.Argument(
+            metavar="pause|step|run", help="The operation. If omitted, show the current pause state and speed."
+        ),
     ] = None,
     speed: Annotated[
-        int | None, typer.Option("--speed", metavar="1|2|5|10", help="Let beats come so many times as fast.")
+        int | None, typer.Option("--speed", metavar="1|2|5|10", help="Run beats this many times faster than normal.")
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -26,6 +29,11 @@ async def time_(
 
     While the world is paused, no beats (periodic timer events) occur, and the actions of agents wait. A step admits the
     waiting actions and then runs one beat. After a restart, the world runs at normal speed.
+
+    Examples:
+        agentworld time pause
+        agentworld time step
+        agentworld time run --speed 5
     """
     request = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
     time_state = await supervisor_client(gateway).time(request)

@@ -21,7 +21,8 @@ from agentworld_node.cli.world_sources import open_source
 @command(app)
 async def transcripts(
     files: Annotated[
-        list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
+        list[Path],
+        typer.Argument(metavar="FILE…", help="Transcript files or directories written by `agentworld mcp --record`."),
     ],
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
@@ -34,6 +35,10 @@ async def transcripts(
 
     The command checks the hashes and every action of each transcript. It reads the ledger from --gateway, or from the
     archive or data directory given with --source. Exits with code 4 if a sealed line was changed or is missing.
+
+    Examples:
+        agentworld transcripts ./transcripts
+        agentworld transcripts ./transcripts/ada.jsonl --source world.tar
     """
     results: list[dict[str, Any]] = []
     files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
@@ -42,7 +47,7 @@ async def transcripts(
         try:
             results += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
         except OSError as error:
-            remedy = "name a file AGENT.jsonl, or a folder that has some"
+            remedy = "specify an AGENT.jsonl file, or a directory that contains such files"
             raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
         except (HashMismatch, WrongWorld) as error:
             print_error(error, output)

@@ -55,13 +55,13 @@ KEY_FILE = "ada.pem"
 
 @command(app)
 def up(
-    world: Annotated[str | None, typer.Argument(help="A World that is here already, by its name.")] = None,
+    world: Annotated[str | None, typer.Argument(help="The name of an existing world on this machine.")] = None,
     filename: Annotated[list[Path] | None, MANIFEST_FILES] = None,
     data: Data = None,
     port: Port = None,
     detach: Detach = False,
     share: Share = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without starting the world.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
     """Run a world on this machine, with one process for each validator and gateway, listening on loopback.
@@ -71,6 +71,11 @@ def up(
     again with the same data directory.
 
     Other machines have access only with --share, which also works for a world that is already running.
+
+    Examples:
+        agentworld up
+        agentworld up -f world.yaml --detach
+        agentworld up aurora --port 0
     """
     check_interpreter()
     choice = choose_world(world, filename or [], data)
@@ -114,7 +119,7 @@ def _preview(choice: WorldChoice, port: int | None) -> Answer:
         WorldDir(choice.folder).prepare()
     reading = choice.reading
     applied = Supervisor(choice.folder, port=port).preview(reading.manifests, config_maps=reading.config_maps)
-    plan = "would go on with the world" if local_world(choice.folder) else "would make a new world"
+    plan = "would resume the world" if local_world(choice.folder) else "would create a new world"
     closing_line = f"{plan} in {choice.folder} (dry run)"
     notices = [*reading.notices, *applied.notices, *migration_notices(choice.folder)]
     return applied_answer(applied.outcomes, notices, dry_run=True, closing_line=closing_line)
@@ -127,7 +132,7 @@ class _BestEffortOutput(io.FileIO):
         try:
             return super().write(data)
         except OSError as error:
-            log.warning("the state cannot be shown: %s", error.strerror)
+            log.warning("failed to print the world's state: %s", error.strerror)
             return len(data)
 
 
@@ -180,13 +185,13 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         share_request = default_share_request() if share else None
         await supervisor.run(reading.manifests, config_maps=reading.config_maps, ready=ready, share=share_request)
     if output is not Output.json:
-        print_line(f"everything has stopped; go on where it was with: agentworld up {world_arguments(world_dir)}")
+        print_line(f"the world has stopped; resume it with: agentworld up {world_arguments(world_dir)}")
 
 
 def _refuse_running(world_dir: Path) -> None:
     if is_running(world_dir):
         raise InvalidField(
-            "a supervisor runs the world of this folder already",
+            "the world in this data directory is already running",
             field="--data",
             value=world_dir,
             remedy="change the world with `agentworld apply`, or stop it with `agentworld down`",
@@ -222,7 +227,7 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     if notice := native_notice():
         print_applied((), [notice])
     if read_settings(WorldDir(Path(state.data)).settings_file).gateway.page:
-        print_line(f"\nSee the world in a browser: {state.gateway}\n")
+        print_line(f"\nOpen the web UI: {state.gateway}\n")
     data = shlex.quote(state.data)
     print_pairs(
         f"World {state.world}",

@@ -21,18 +21,20 @@ async def verify(
     source: SourceArgument = None,
     *,
     replay: Annotated[
-        bool, typer.Option("--replay", help="Also execute every batch again and compare every root.")
+        bool, typer.Option("--replay", help="Also re-execute every block and compare the resulting roots.")
     ] = False,
     genesis_hash: GenesisHash = None,
     start: Annotated[
         int,
-        typer.Option("--from", min=1, help="First height to check; what is before it is taken from a signed snapshot."),
+        typer.Option(
+            "--from", min=1, help="First height to verify. The earlier state is taken from a signed snapshot."
+        ),
     ] = 1,
     up_to: Annotated[
-        int | None, typer.Option("--to", "--height", min=0, help="Last height to check; default: the newest.")
+        int | None, typer.Option("--to", "--height", min=0, help="Last height to verify. Default: the latest.")
     ] = None,
     store: Annotated[
-        Path | None, typer.Option("--store", metavar="FOLDER", help="Folder to keep fetched blocks in.")
+        Path | None, typer.Option("--store", metavar="DIR", help="Directory in which to cache fetched blocks.")
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -43,6 +45,10 @@ async def verify(
 
     Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
     reached the height; 1 if the source cannot be read; 2 for a usage error.
+
+    Examples:
+        agentworld verify --replay --genesis-hash HASH
+        agentworld verify world.tar --from 100 --to 200
     """
     async with open_source(source or gateway) as world_source:
         verifier = Verifier(
