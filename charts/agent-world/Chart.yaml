@@ -1,6 +1,6 @@
 apiVersion: v2
 name: agent-world
-description: The operator that runs deterministic, replayable worlds for agents from World, Validator and MembershipKey resources
+description: A Kubernetes operator that runs deterministic, replayable multi-agent simulations
 type: application
 version: 0.2.0
 appVersion: "0.2.0"

@@ -1,16 +1,16 @@
-# One party of a world that several run together: docs/operations/managing-worlds.md, "One party of a shared world".
+# One party of a shared world, which several parties run together. See docs/operations/multi-party-worlds.md.
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata:
   name: uni-a                              # the name of this party
 spec:
-  worldId: commons                         # the id of the world, the same at all parties
+  worldId: commons                         # the id of the shared world; all parties use the same id
   validators:
     replicas: 1
   join:
-    addresses: [world.uni-a.example:4001]  # where the others reach uni-a-0; left out: what the load balancer gives
+    addresses: [world.uni-a.example:4001]  # public address of uni-a-0; defaults to the load balancer's address
     service:
       type: LoadBalancer
-    # Once the world is founded, from its invitation:
+    # After the world has been bootstrapped, copy these fields from its invitation:
     # genesisHash: …
     # peers: [world.uni-b.example:4001]

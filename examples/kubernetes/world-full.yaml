@@ -1,4 +1,4 @@
-# A world with its own sizes, timings and places, three governance keys, and a validator of its own kind.
+# A World with custom resource limits, timings and scheduling, three governance keys, and one manually created Validator.
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata:
@@ -17,7 +17,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {agentworld.dev/world: borealis, app.kubernetes.io/component: validator}
-  # Fixed by the genesis: these two, and storage.snapshotInterval, can never be changed.
+  # These two fields and storage.snapshotInterval are fixed when the world is created, and cannot be changed later.
   consensus:
     blockInterval: 500ms
     maxActions: 1024
@@ -40,12 +40,12 @@ spec:
     rateLimit:
       requestsPerSecond: 500
       burst: 1000
-  # Nodes that only follow. People outside of the cluster can begin an observer of their own from them.
+  # Observers follow the world without voting. The NodePort lets users outside the cluster connect their own observers.
   observers:
     replicas: 1
     service:
       type: NodePort
-  # Two of three keys must sign every directory and every revocation.
+  # Two of the three governance keys must sign every membership change and every key revocation.
   governance:
     keys: [borealis-governance-a, borealis-governance-b, borealis-governance-c]
     threshold: 2
@@ -75,7 +75,7 @@ spec:
   world: borealis
   purpose: Governance
 ---
-# A validator made by hand: its vote counts twice, and its volume is larger and on another storage class.
+# A manually created Validator, with twice the voting weight and a larger volume of a different storage class.
 apiVersion: agentworld.dev/v1alpha1
 kind: Validator
 metadata:
@@ -89,7 +89,7 @@ spec:
   nodeSelector:
     kubernetes.io/os: linux
 ---
-# Its signing key, replaced every 90 days; the old one stays trusted for a day.
+# The signing key of that Validator. It is rotated every 90 days, and the old key stays trusted for one day.
 apiVersion: agentworld.dev/v1alpha1
 kind: MembershipKey
 metadata:

@@ -1,9 +1,9 @@
-# A world that begins with modules: both are in force from block 1 on.
+# A World with two modules in its genesis. Both are active from block 1.
 #
-# On one machine the folders `counter` and `market` beside this file stand for the ConfigMaps:
+# For a local world, the directories `counter` and `market` next to this file take the place of the ConfigMaps:
 #   agentworld up -f examples/modules/world.yaml
 #
-# On Kubernetes they are made from the same folders, and may go again once the World is Initialized:
+# On Kubernetes, create the ConfigMaps from the same directories. They are not needed once the World is initialized:
 #   kubectl create configmap counter --from-file=examples/modules/counter/
 #   kubectl create configmap market --from-file=examples/modules/market/
 #   kubectl apply -f examples/modules/world.yaml

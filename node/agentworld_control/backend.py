@@ -110,7 +110,7 @@ class Backend(HasSigners, Protocol):
 def key_reuse_error(key: str, key_id: str, generation: int) -> InvalidField:
     """Build the error for a new key generation whose public key is already used by an earlier generation."""
     return InvalidField(
-        f"generation {generation} of {key} needs another key than {key_id}, which an earlier one has",
+        f"generation {generation} of {key} needs a new key, because an earlier generation already uses key {key_id}",
         field="spec.publicKey",
-        remedy=f"set generation to {generation}, and publicKey to that of a new key",
+        remedy=f"set generation to {generation}, and publicKey to the public key of a new key pair",
     )

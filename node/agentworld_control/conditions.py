@@ -15,112 +15,453 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 """The conditions that were last written to a status, keyed by condition type."""
 
 
-# The following names are a stable interface. Programs match on them, and docs/operations/monitoring.md has a row for each.
+# The following names are a stable interface, which programs match on. docs/reference/conditions.md is generated from
+# their comments, by hack/reference/conditions.py. These labels divide a comment into parts:
+#
+# - "World (True)" and the like start the description of a condition type for one kind, and give its healthy status.
+# - "Reason" starts the meaning of a reason that is also a condition type. Other reasons need no label.
+# - "Step" starts the meaning of a step of a key rotation.
+# - "Action" starts the remedy. A reason without a remedy is informational.
+# - "Event" gives the type of the Kubernetes Event that the operator emits with this reason.
 
-# Condition types of a World.
+# Condition types.
+
+#: World (True): Enough validators can vote, and a gateway is ready.
+#: Validator (True): The validator is voting, and its pod is ready.
+#: MembershipKey (True): The key is used for signing. The condition is `Unknown` while no node confirms that the key is
+#: trusted.
 READY = "Ready"
+
+#: World (True): The genesis exists. The message contains the genesis hash.
 INITIALIZED = "Initialized"
+
+#: World (False): A change is in progress. If a change is waiting for you, as with the reason `RolloutPending`, the
+#: condition is `False`.
 PROGRESSING = "Progressing"
+
+#: World (False): The World has at least one problem. The message lists all problems, starting with the most urgent.
+#: Validator (False): The cluster rejects the validator's pod or volume, the pod fails to run or has been `Pending` or
+#: `Terminating` for five minutes, or the volume is nearly full or stuck. The condition is `Unknown` while the node does
+#: not respond.
+#: MembershipKey (False): The key is unusable, its Secret contains a new key, or its creation, rotation or revocation
+#: has not finished by `status.progressDeadline`, which is five minutes after the operation started.
 DEGRADED = "Degraded"
+
+#: World (True): Enough validators can vote to commit a block.
 QUORUM_AVAILABLE = "QuorumAvailable"
+
+#: World (True): All nodes use the latest membership directory, which is the signed list of validators and keys.
 DIRECTORY_CONVERGED = "DirectoryConverged"
+
+#: World (True): All nodes reject every revoked key.
+#: MembershipKey (True): All nodes reject the keys that this MembershipKey revokes.
 REVOCATIONS_CONVERGED = "RevocationsConverged"
+
+#: World (True): There are no dead letters (undelivered alerts), and the Secret of every alert sink exists.
 ALERTS_DELIVERED = "AlertsDelivered"
+
+#: World (True): Blocks are being committed, or no block is due. If the world is stalled, the reason is one of the
+#: consensus progress states.
 MOVING = "Moving"
+
+#: World (False): `spec.paused` is set, so the operator makes no changes.
+#: Reason: `spec.paused` of the World is set, so changes are not applied. The nodes keep running.
+#: Action: Set `spec.paused` to false to resume reconciliation.
 PAUSED = "Paused"
+
+#: World (True): Every field that the manifest sets has an effect.
 FIELDS_EFFECTIVE = "FieldsEffective"
+
+#: World (True): The world can tolerate the loss of one more validator. Suspended and unreachable validators count as
+#: lost, except during a planned restart.
 FAULT_TOLERANT = "FaultTolerant"
 
-# Condition types of a Validator and of a MembershipKey.
+#: Validator (True): The validator has all blocks.
 IN_SYNC = "InSync"
+
+#: Validator (True): The validator is listed in the membership directory.
 MEMBER = "Member"
+
+#: Validator (True): The validator has a signing key that is not revoked.
 KEY_READY = "KeyReady"
+
+#: MembershipKey (False): The key is being rotated, and the reason names the current rotation step. If the rotation is
+#: blocked, the reason names the cause instead, such as `NodesUnreachable`, `Paused` or `Hibernated`.
 ROTATING = "Rotating"
 
-# Reasons of conditions. Some are also reasons of warning events.
+# Reasons of the condition Rotating, in the order of a rotation. The steps that wait are named by the rotation
+# planner, in agentworld_core.membership.rotation.
+
+#: Step: The key of the new generation is being created.
+MAKE_KEY = "MakeKey"
+
+#: Step: A membership directory that adds the new key, or removes the old key, is being published.
+PUBLISH_DIRECTORY = "PublishDirectory"
+
+#: Step: The rotation is waiting for another change of the membership directory to become active.
+ANOTHER_CHANGE_PENDING = "AnotherChangePending"
+
+#: Step: The nodes named in the message have not confirmed the new key yet.
+NODES_TO_CONFIRM = "NodesToConfirm"
+
+#: Step: Signing is being switched to the new key.
+SWITCH_SIGNING = "SwitchSigning"
+
+#: Step: The validator has not started to sign with the new key yet.
+SIGNER_TO_SWITCH = "SignerToSwitch"
+
+#: Step: The new key is active, and the old key stays trusted until `spec.rotation.overlap` has passed.
+OVERLAP = "Overlap"
+
+# Reasons of conditions. Some are also reasons of events.
+
+#: The condition is healthy.
 AS_EXPECTED = "AsExpected"
+
+#: The manifests are invalid or contradict each other.
+#: Action: Correct the fields that the message names.
+#: Event: Warning.
 INVALID_SPEC = "InvalidSpec"
+
+#: A key or a network identity is missing or unusable.
+#: Action: Restore it before you restart a pod. See docs/operations/disaster-recovery.md.
+#: Event: Warning.
 INVALID_KEY = "InvalidKey"
+
+#: A module for the genesis (the first block) is missing or invalid.
+#: Action: Create or correct the module that the message names.
+#: Event: Warning.
 INVALID_GENESIS = "InvalidGenesis"
+
+#: A party of a shared world does not have the genesis yet.
+#: Action: Follow the next step in the message. See docs/operations/multi-party-worlds.md.
 WAITING_FOR_GENESIS = "WaitingForGenesis"
+
+#: Keys or data of a deleted World with the same name still exist.
+#: Action: Adopt them, or give the new World another name. See docs/operations/managing-worlds.md.
 FORMER_WORLD = "FormerWorld"
+
+#: The backup that `spec.restore` specifies cannot be used. No resources are created until it can be restored.
+#: Action: Fix the cause in the message. See docs/operations/backup-and-restore.md.
 NOT_RESTORED = "NotRestored"
+
+#: The bucket does not accept blocks, does not return pruned blocks, or is missing the keys of a World that was restored
+#: from a key backup.
+#: Action: Check the bucket. If nodes are still uploading older blocks, the condition clears automatically, and
+#: `status.storage.bucketHeight` shows their progress. See docs/operations/backup-and-restore.md.
 NOT_BACKED_UP = "NotBackedUp"
+
+#: A volume is at least 80% full, and either it is not expanded automatically or its resize has not finished within five
+#: minutes.
+#: Action: Increase `storage.size` or `storage.maxSize`. See docs/operations/scaling.md.
 VOLUME_NEARLY_FULL = "VolumeNearlyFull"
+
+#: Resizing or deleting a PersistentVolumeClaim has not finished within five minutes.
+#: Action: Run `kubectl describe pvc` to find the cause.
 VOLUME_STUCK = "VolumeStuck"
+
+#: The world's state uses at least 80% of its maximum size.
+#: Action: Delete data from the state, or raise the limit. See docs/operations/state-size.md.
 STATE_NEARLY_FULL = "StateNearlyFull"
+
+#: An object that does not belong to the World has a name that the World needs.
+#: Action: Rename the object, or give the World another name.
 FOREIGN_OBJECT = "ForeignObject"
+
+#: The World that `spec.world` refers to does not exist in the namespace.
+#: Action: Create the World.
 WORLD_MISSING = "WorldMissing"
+
+#: Keys are being created, or pods or nodes are starting.
 STARTING = "Starting"
+
+#: The validator is fetching blocks. If this takes long, check its log.
 SYNCING = "Syncing"
+
+#: The validator is being added to the membership directory, and will then vote.
 JOINING = "Joining"
+
+#: The validator is being removed from the membership directory. Its pod is deleted afterward.
 LEAVING = "Leaving"
+
+#: The validator is voting.
 VOTING = "Voting"
+
+#: The node has only the `storage` role, so it does not vote.
 SERVING = "Serving"
+
+#: The pod is stopped because `spec.suspend` is set. The validator keeps its data and remains a member.
 SUSPENDED = "Suspended"
+
+#: All nodes are stopped because `spec.hibernated` is set.
+#: Action: Set `spec.hibernated` to false to resume the world.
 HIBERNATED = "Hibernated"
+
+#: Some validators cannot vote.
+#: Action: Check the conditions of these Validators.
 NODES_NOT_READY = "NodesNotReady"
+
+#: A node is not responding.
+#: Action: Check its pod or process, and the network.
 NODES_UNREACHABLE = "NodesUnreachable"
+
+#: Too few validators can vote, so no blocks are committed.
+#: Action: Bring the validators that the message names back online.
+#: Event: Warning.
 QUORUM_LOST = "QuorumLost"
+
+#: A validator that the quorum needs is in a planned restart.
+#: Action: Wait for the validator. If it does not come back, the reason changes to `QuorumLost`.
 RESTARTING = "Restarting"
+
+#: All nodes have lost the newest blocks, or all of their blocks.
+#: Action: Recover the blocks. See docs/operations/disaster-recovery.md.
 BLOCKS_LOST = "BlocksLost"
+
+#: The world stops if it loses one validator, or one party of a shared world.
+#: Action: Bring unavailable validators back online, or add validators or parties. See docs/operations/scaling.md and
+#: docs/operations/multi-party-worlds.md.
 NO_FAULT_TOLERATED = "NoFaultTolerated"
+
+#: Validators that other parties run are unreachable or behind.
+#: Action: Ask their administrators to bring them back online.
 OTHERS_AWAY = "OthersAway"
+
+#: This party is new or was removed. It follows the shared world, but does not vote until the other parties have
+#: admitted it.
+#: Action: Send the party's card to another party. See docs/operations/multi-party-worlds.md.
 NOT_ADMITTED = "NotAdmitted"
+
+#: The cluster cannot pull an image.
+#: Action: Check the image name, the registry and `spec.image.pullSecrets`.
 IMAGE_PULL_FAILED = "ImagePullFailed"
+
+#: A node keeps crashing.
+#: Action: Read the error in the message and the node's log.
 NODE_CRASHING = "NodeCrashing"
+
+#: A pod cannot be scheduled on any Kubernetes node, or its volume is missing.
+#: Action: Add capacity to the cluster, or change the pod's resources or placement. See docs/operations/scaling.md.
 UNSCHEDULABLE = "Unschedulable"
+
+#: The API server rejects an object, for example because of a quota.
+#: Action: Correct the World's spec, or change the quota or policy. The operator retries automatically.
 OBJECTS_REFUSED = "ObjectsRefused"
+
+#: The world cannot tolerate the loss of the validators that you are removing.
+#: Action: Keep these validators, or follow the remedy in the message. See docs/operations/scaling.md.
 REMOVAL_REFUSED = "RemovalRefused"
+
+#: A new weight or fault model would stop the world while validators are unreachable, or would give one party too many
+#: votes.
+#: Action: Bring the validators back online, or revert the change.
 CHANGE_REFUSED = "ChangeRefused"
+
+#: A protocol upgrade is waiting for validators that are not running, or that run an older release.
+#: Action: Start or upgrade these validators. See docs/operations/upgrades.md.
 UPGRADE_PENDING = "UpgradePending"
+
+#: A governance proposal in a shared world is waiting for its next step.
+#: Action: Run the command in the message. See docs/guides/governance.md.
 PROPOSAL_OPEN = "ProposalOpen"
+
+#: An operation has made no progress before its deadline.
+#: Action: Fix the cause that the message names. For the deadlines, see docs/operations/monitoring.md.
 PROGRESS_DEADLINE_EXCEEDED = "ProgressDeadlineExceeded"
+
+#: The revocation for an entry of `spec.revoked` is not signed yet, for example because the World is paused. The nodes
+#: still accept the key.
+#: Action: Fix the cause that the message names.
 REVOCATION_PENDING = "RevocationPending"
+
+#: The revocation would leave the world without a governance key, or would exceed the limit of 4,096 revocations.
+#: Action: To revoke the last governance key, rotate it first. See docs/operations/key-rotation.md.
 REVOCATION_REFUSED = "RevocationRefused"
+
+#: The key will be revoked after its replacement is trusted, so that the world keeps its quorum.
 REPLACED_FIRST = "ReplacedFirst"
+
+#: The nodes reject a signed revocation.
+#: Action: Check the governance keys.
 KEY_REFUSED = "KeyRefused"
+
+#: An entry of `spec.revoked` matches no key of this world, so it revokes nothing. An entry that you add while no node
+#: is responding has the reason `RevocationPending` until a node responds.
+#: Action: If the key ID was mistyped, replace the entry with the correct one.
+#: Event: Warning.
 UNKNOWN_KEY = "UnknownKey"
+
+#: The Secret in `spec.secretRef` of a MembershipKey contains a key that is not in use.
+#: Action: Increment `spec.generation` to rotate to that key. See docs/operations/key-rotation.md.
 SECRET_CHANGED = "SecretChanged"  # noqa: S105 - a reason, not a secret
+
+#: Pods run an outdated image or template. The rolling update is held by `spec.updateStrategy`, or is waiting for the
+#: rolling updates of other Worlds.
+#: Action: Wait, or change `spec.updateStrategy`. See docs/operations/upgrades.md and docs/operations/operator.md.
 ROLLOUT_PENDING = "RolloutPending"
+
+#: A rolling update is replacing pods after a change. If it is waiting, the message gives the cause. See
+#: docs/operations/upgrades.md.
 ROLLING = "Rolling"
+
+#: A new membership directory is not active yet.
 DIRECTORY_PENDING = "DirectoryPending"
+
+#: The nodes reject the next membership directory, or it cannot be signed.
+#: Action: Check the governance keys.
 DIRECTORY_REFUSED = "DirectoryRefused"
+
+#: A document needs signatures from governance keys that are kept outside the cluster, or from other parties.
+#: Action: Ask the key holders to run the command in the message. See docs/operations/offline-governance-keys.md.
 SIGNATURES_MISSING = "SignaturesMissing"
+
+#: Some nodes have not confirmed a new membership directory or a revocation yet.
 NODES_PENDING = "NodesPending"
+
+#: The validators have different sets of revoked keys. Each validator automatically applies the missing revocations that
+#: it can verify.
+#: Action: If this persists, check the logs of the validators. See docs/operations/revocations-and-alerts.md.
 NODES_DIVERGED = "NodesDiverged"
+
+#: Keys are being rotated.
 ROTATION = "Rotation"
+
+#: A leadership transfer was requested and is pending.
 WRITER_TRANSFER = "WriterTransfer"
+
+#: Neither a validator nor governance signs with this key.
+#: Action: List the key in `spec.governance.keys` of the World, or create the Validator that it refers to.
 NOT_IN_USE = "NotInUse"
+
+#: Some fields have no effect yet, are fixed by the genesis, or are overridden by the World's template for all
+#: validators.
+#: Action: Remove the fields that the message names.
 NOT_YET_EFFECTIVE = "NotYetEffective"
+
+#: The leader Lease was edited manually, and its holder is not a validator. A validator acquires the Lease after it
+#: expires.
+#: Action: Find out who edited the Lease.
 UNKNOWN_WRITER = "UnknownWriter"
+
+#: Enough validators can vote, but no validator holds the leader Lease.
+#: Action: Check that the validators can reach the API server.
 NO_WRITER = "NoWriter"
+
+#: The term in the leader Lease was lowered manually. The nodes ignore the lower term.
+#: Action: Find out who edited the Lease.
 LEASE_EDITED = "LeaseEdited"
+
+#: An alert sink refers to a Secret, or to an entry of a Secret, that does not exist.
+#: Action: Create the Secret or the entry.
+#: Event: Warning.
 SINK_SECRET_MISSING = "SinkSecretMissing"  # noqa: S105 - a reason, not a secret
+
+#: An alert sink does not accept alerts, so they are kept as dead letters.
+#: Action: Repair the sink. The dead letters are then replayed automatically. See
+#: docs/operations/revocations-and-alerts.md.
+#: Event: Warning.
 DEAD_LETTERS_GROWING = "DeadLettersGrowing"
+
+#: A copy of a local world is running on the same machine with the same keys.
+#: Action: Stop the copy.
 WORLD_COPIED = "WorldCopied"
+
+#: The supervisor of a local world cannot continue.
+#: Action: Fix the error in the message.
 SUPERVISOR_FAILED = "SupervisorFailed"
+
+#: The operator has failed to reconcile the World for a minute. Conditions that were healthy are `Unknown`, and the rest
+#: of the status is outdated. The reason remains until a reconcile succeeds. If the operator cannot acquire its Lease,
+#: it only emits an event.
+#: Action: Fix the error in the message.
+#: Event: Warning.
 RECONCILE_FAILED = "ReconcileFailed"
 
 # Reasons that were introduced for events. A few are also reasons of conditions.
+
+#: The genesis was created.
+#: Action: Save the genesis hash from the message, because auditors need it.
+#: Event: Normal.
 WORLD_INITIALIZED = "WorldInitialized"
+
+#: The World has resumed an earlier world, either by adopting the objects of a deleted World or by restoring a backup.
+#: Event: Normal.
 FORMER_WORLD_ADOPTED = "FormerWorldAdopted"
+
+#: A different validator is now the leader, which orders the actions.
+#: Event: Normal.
 WRITER_CHANGED = "WriterChanged"
+
+#: A requested leadership transfer has finished.
+#: Event: Normal.
 WRITER_TRANSFERRED = "WriterTransferred"
+
+#: A requested leadership transfer was rejected, so the leader has not changed.
+#: Action: Fix the cause in the message, and request the transfer again.
+#: Event: Warning.
 TRANSFER_REFUSED = "TransferRefused"
+
+#: The leader Lease was deleted, and the operator has recreated it.
+#: Action: Find out who deleted the Lease.
+#: Event: Warning.
 LEASE_MADE_AGAIN = "LeaseMadeAgain"
+
+#: A validator could not reach its volume for five minutes, for example because its Kubernetes node is gone, and has
+#: started with an empty volume. No data is lost.
+#: Action: Check the Kubernetes node that had the volume.
+#: Event: Warning.
 VOLUME_GIVEN_UP = "VolumeGivenUp"
+
+#: A validator was added to the membership directory, and now has a vote.
+#: Event: Normal.
 VALIDATOR_JOINED = "ValidatorJoined"
+
+#: A validator was removed from the membership directory, and no longer has a vote.
+#: Event: Normal.
 VALIDATOR_LEFT = "ValidatorLeft"
+
+#: A rolling update has replaced the pod of a validator.
+#: Event: Normal.
 VALIDATOR_REPLACED = "ValidatorReplaced"
+
+#: A new key is now used for signing.
+#: Action: Unless `spec.backup` is set, back up the new Secret. See docs/operations/backup-and-restore.md.
+#: Event: Normal.
 KEY_ROTATED = "KeyRotated"
+
+#: A key was revoked. If the key was in use, it is replaced automatically.
+#: Event: Normal.
 KEY_REVOKED = "KeyRevoked"
+
+#: All nodes now reject a revoked key.
+#: Event: Normal.
 REVOCATION_CONVERGED = "RevocationConverged"
+
+#: Some nodes have not confirmed a revocation within five minutes, or have rejected it.
+#: Action: Bring these nodes back online, or remove them. If they reject the revocation, check the governance keys.
+#: Event: Warning.
 REVOCATION_STALLED = "RevocationStalled"
+
+#: The leader cannot execute the beat (the periodic timer event), so world time does not advance.
+#: Action: Correct the module that the message names. See docs/operations/overload.md.
 BEAT_POSTPONED = "BeatPostponed"
+
+#: A validator has signed conflicting votes.
+#: Action: Revoke its key, and find out who else has access to the key. See docs/operations/auditing.md.
+#: Event: Warning.
 EQUIVOCATION = "Equivocation"
+
+#: Validators have different genesis hashes, and reject each other.
+#: Action: Agree on one genesis. See docs/operations/multi-party-worlds.md.
 GENESIS_MISMATCH = "GenesisMismatch"
+
+#: Dead letters are being replayed on request, or all dead letters have been delivered or dropped.
+#: Event: Normal.
 DEAD_LETTERS_REPLAYED = "DeadLettersReplayed"
+
+#: Another operator already manages this namespace.
+#: Action: Uninstall one of the operators, or give them different `watchNamespaces`.
+#: Event: Warning.
 OTHER_OPERATOR = "OtherOperator"
 
 

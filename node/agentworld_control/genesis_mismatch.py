@@ -21,19 +21,22 @@ def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> st
     if not members_by_hash:
         return ""
     others = ", ".join(
-        f"{genesis_hash} at {listing(sorted(names))}" for genesis_hash, names in sorted(members_by_hash.items())
+        f"{genesis_hash} ({listing(sorted(names))})" for genesis_hash, names in sorted(members_by_hash.items())
     )
     own = listing(sorted({status.genesis_hash for status in statuses}))
-    cause = f"validators with different genesis hashes refuse each other: {own} here, but {others}"
+    cause = (
+        f"validators with different genesis hashes reject each other: the local nodes have {own}, but others have"
+        f" {others}"
+    )
     if not is_party:
         return f"{cause}. Check that no second world has the same ID and keys"
     # A peer's hash is only its own claim, so we never tell a party that has blocks to give up its genesis.
     if any(status.head.height for status in statuses):
         return (
-            f"{cause}. This genesis has blocks, so keep it. Send those parties the invitation of `agentworld invite`,"
-            f" with which they run {_REPLACE}"
+            f"{cause}. The local genesis has blocks, so keep it. Send the invitation from `agentworld invite` to the"
+            f" other parties, who then run {_REPLACE}"
         )
     return (
-        f"{cause}. Agree on one genesis: the one with blocks, if there is one. A party that has it runs `agentworld"
-        f" invite`, and each party with another one runs {_REPLACE}"
+        f"{cause}. Agree on one genesis, and choose the genesis that has blocks if there is one. A party with that"
+        f" genesis runs `agentworld invite`, and each party with a different genesis runs {_REPLACE}"
     )

@@ -62,7 +62,10 @@ def mark_unobserved(before: StoredConditions, reason: str) -> list[Condition]:
     stays visible.
     """
     healthy = [kind for kind in _NODE_DEPENDENT_TYPES if before.get(kind, {}).get("status") == TRUE]
-    return [unknown(kind, reason, "the nodes are not checked until the cause in Degraded is fixed") for kind in healthy]
+    return [
+        unknown(kind, reason, "the nodes are not checked until the cause in the Degraded condition is fixed")
+        for kind in healthy
+    ]
 
 
 _ESCALATED_REASONS = (

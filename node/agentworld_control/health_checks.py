@@ -65,9 +65,15 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     """
     world = topology.world
     if topology.problems:
-        yield false(reasons.READY, reasons.INVALID_SPEC, f"{_joined(topology.problems)}. What runs is left as it is")
+        yield false(
+            reasons.READY, reasons.INVALID_SPEC, f"{_joined(topology.problems)}. Running nodes are left unchanged"
+        )
     if world.spec.paused:
-        yield true(reasons.PAUSED, reasons.PAUSED, "nothing is changed until spec.paused is false; the nodes run on")
+        yield true(
+            reasons.PAUSED,
+            reasons.PAUSED,
+            "no changes are applied until spec.paused is set to false. The nodes keep running",
+        )
     if topology.warnings:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
     fixed_by_genesis = fields_overridden_by_genesis(world, genesis.parameters) if genesis else []
@@ -85,18 +91,24 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     messages = []
     if _STATE_LIMIT_FIELD in fixed_by_genesis:
         fixed_by_genesis.remove(_STATE_LIMIT_FIELD)
-        messages.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
+        messages.append(
+            f"{_STATE_LIMIT_FIELD} applies only to a new world (use `agentworld proposal state-limit` to change the"
+            " limit)"
+        )
     if fixed_by_genesis:
         messages.append(
-            f"fixed by the genesis, make another World to change them: {listing(fixed_by_genesis, limit=20)}"
+            "these fields are fixed by the genesis, and changing them requires a new World:"
+            f" {listing(fixed_by_genesis, limit=20)}"
         )
     if ineffective:
-        messages.append(f"accepted, but without effect yet: {listing(ineffective, limit=20)}")
+        messages.append(f"these fields are accepted, but have no effect yet: {listing(ineffective, limit=20)}")
     if topology.overridden_fields:
-        messages.append(f"spec.validators.template of the World says otherwise: {overruled}")
+        messages.append(f"these fields are overridden by spec.validators.template of the World: {overruled}")
     if messages:
         yield false(
-            reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(messages)}. Remove what has no effect"
+            reasons.FIELDS_EFFECTIVE,
+            reasons.NOT_YET_EFFECTIVE,
+            f"{_joined(messages)}. Remove the fields that have no effect",
         )
 
 
@@ -109,7 +121,7 @@ def check_genesis(observed: ObservedWorld, findings: Sequence[Condition]) -> Ite
     if observed.genesis_hash:
         yield true(reasons.INITIALIZED, message=f"genesis {observed.genesis_hash}")
         return
-    starting = true(reasons.PROGRESSING, reasons.STARTING, "keys and genesis are being made")
+    starting = true(reasons.PROGRESSING, reasons.STARTING, "creating the keys and the genesis")
     cause = next((item for item in findings if item.type in (reasons.INITIALIZED, reasons.DEGRADED)), starting)
     yield from (false(kind, cause.reason, cause.message) for kind in (reasons.READY, reasons.INITIALIZED))
     is_starting = cause.reason == reasons.STARTING
@@ -140,7 +152,10 @@ def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
     if problems:
         yield reasons.INVALID_KEY, _joined(problems)
     if beat_problems := sorted({item.beat_problem for item in observed.statuses.values() if item.beat_problem}):
-        yield reasons.BEAT_POSTPONED, f"{beat_problems[0]}. World time stands still, but actions are committed"
+        yield (
+            reasons.BEAT_POSTPONED,
+            f"{beat_problems[0]}. World time does not advance, but actions are still committed",
+        )
     newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=None)
     if newest is not None and (warning := size_warning(newest.state_bytes, newest.state_limit_bytes)):
         yield reasons.STATE_NEARLY_FULL, warning
@@ -148,19 +163,22 @@ def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
         message = f"{listing(observed.refusal.names)} {observed.refusal.what}: {observed.refusal.message}"
         reason = reasons.REMOVAL_REFUSED if observed.refusal.is_removal else reasons.CHANGE_REFUSED
         if _can_continue_without(observed, observed.refusal):
-            message += f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
+            message += (
+                f". To force the removal, annotate the World, or every Validator that is leaving, with {FORCE_REMOVE}:"
+                ' "true"'
+            )
         yield reason, message
     members = observed.directory.members if observed.directory is not None else ()
     # Evidence is kept forever, so report it only while the directory still trusts the key. After that it is harmless.
     trusted_keys = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
     for validator, party, key_id in trusted_keys:
         if (validator, key_id) in observed.double_votes:
-            message = f"{validator} has signed two different votes with the key {key_id}, which still counts"
-            remedy = "revoke it (spec.revoked of its MembershipKey) and find out who else holds it"
+            message = f"{validator} has signed conflicting votes with key {key_id}, which is still trusted"
+            remedy = "Revoke the key in spec.revoked of its MembershipKey, and find out who else has access to it"
             if validator in observed.membership.elsewhere:
                 remove = f"agentworld governance prepare remove {party or validator}"
-                remedy = f"have those who run it revoke it, or throw them out: `{remove}`"
-            yield reasons.EQUIVOCATION, f"{message}: {remedy}; `agentworld evidence list` shows the proof"
+                remedy = f"Ask the party that runs this validator to revoke the key, or remove it with `{remove}`"
+            yield reasons.EQUIVOCATION, f"{message}. {remedy}. Run `agentworld evidence list` to see the evidence"
 
 
 def _can_continue_without(observed: ObservedWorld, refusal: RefusedChange) -> bool:
@@ -193,7 +211,10 @@ def find_unavailable_validators(observed: ObservedWorld, before: StoredCondition
         names = [
             node.name if node.name in observed.statuses else observed.describe_silent(node) for node in unavailable
         ]
-        yield reasons.NODES_NOT_READY, f"cannot vote now: {listing(names)}. The status of each Validator says why"
+        yield (
+            reasons.NODES_NOT_READY,
+            f"these validators cannot vote: {listing(names)}. See the status of each Validator for details",
+        )
 
 
 def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
@@ -204,7 +225,7 @@ def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[
         return
     reason = _no_quorum_reason(observed, str(before.get(kind, {}).get("reason")))
     if observed.directory is None:
-        yield false(kind, reason, f"no node answers; {_SEE_VALIDATORS}")
+        yield false(kind, reason, f"no node is responding; {_SEE_VALIDATORS}")
         return
     if lost := _describe_lost_blocks(observed):
         yield false(kind, reasons.BLOCKS_LOST, lost)
@@ -219,10 +240,12 @@ def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[
         unavailable = [member.member_id for member in observed.directory.members if member.member_id not in available]
         away = [name for name in unavailable if name not in answering]
         # A reachable validator may only be waiting for the missing ones, so the message lists it separately.
-        parts = {"away": away, "not able to yet": [name for name in unavailable if name not in away]}
+        parts = {"unreachable": away, "not able to vote yet": [name for name in unavailable if name not in away]}
         details = "; ".join(f"{label}: {listing(names)}" for label, names in parts.items() if names)
-        message = f"{weight} of {total} votes can be given and {needed} are needed; {details}"
-        yield false(kind, reason, f"{message}. No block is committed until they do; {_describe_lost_keys(observed)}")
+        message = f"{weight} of {total} votes are available, but a quorum needs {needed}; {details}"
+        yield false(
+            kind, reason, f"{message}. No blocks are committed until there is a quorum. {_describe_lost_keys(observed)}"
+        )
 
 
 def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
@@ -234,7 +257,10 @@ def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
     if observed.membership.in_force is None:
         return
     if away := observed.others_away:
-        message = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
+        message = (
+            f"these validators of other parties are unreachable or behind: {listing(away)}. Ask their administrators"
+            " to bring them back online"
+        )
         yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, message)
     if risk_message := _joined(risk_warnings(observed.membership.in_force)):
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, risk_message)
@@ -300,15 +326,18 @@ def check_proposals(observed: ObservedWorld) -> Iterator[Condition]:
         number = proposal.number
         missing = sorted(party for key_id, party in governing.items() if key_id not in proposal.key_ids)
         if proposal.state == PROPOSED:
-            step = f"has not been shadowed. Next: `{observed.how_to_govern('shadow', number)}`"
+            step = f"has not had a dry run yet. Next: `{observed.how_to_govern('dry-run', number)}`"
         elif proposal.state == APPROVED:
             step = f"is approved. Next: `{observed.how_to_govern('apply', number)}`"
         elif observed.topology.party in missing:
             commands = f"`agentworld proposal show {number}`, then `{observed.how_to_govern('approve', number)}`"
-            step = f"waits for the approval of this party. Next: {commands}"
+            step = f"is waiting for the approval of this party. Next: {commands}"
         else:
             needed = max(1, observed.directory.governance_threshold - (len(governing) - len(missing)))
-            step = f"waits for the approval of {needed} of {listing(missing)}. This party has signed it"
+            step = (
+                f"is waiting for the approval of {needed} of these parties: {listing(missing)}. This party has signed"
+                " it"
+            )
         sentences.append(f"proposal {number} {step}")
     if sentences and observed.topology.party in governing.values():
         yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))
@@ -325,7 +354,7 @@ def check_reachability(observed: ObservedWorld) -> Iterator[Condition]:
         if observed.topology.world.spec.hibernated:
             yield dataclasses.replace(_hibernated(kind), status=reasons.UNKNOWN)
         else:
-            yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
+            yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator is responding; {_SEE_VALIDATORS}")
 
 
 def _no_quorum_reason(observed: ObservedWorld, previous_reason: str) -> str:
@@ -356,7 +385,11 @@ def _describe_lost_keys(observed: ObservedWorld) -> str:
         for node in observed.validators
         if node.key in observed.membership.lost and not observed.can_vote(node)
     ]
-    return f"restore the lost keys of {listing(names)} as {reasons.INVALID_KEY} says" if names else "nothing is lost"
+    return (
+        f"Restore the lost keys of {listing(names)}, as described under {reasons.INVALID_KEY}"
+        if names
+        else "No data is lost"
+    )
 
 
 def _describe_lost_blocks(observed: ObservedWorld) -> str:
@@ -372,24 +405,30 @@ def _describe_lost_blocks(observed: ObservedWorld) -> str:
     if not is_quorum(observed.directory, answering):
         return ""  # these nodes cannot commit blocks, and the others may only be starting
     if best_height:
-        lost_range = f"the blocks from {best_height + 1} to {observed.reached}"
+        lost_range = f"the blocks from height {best_height + 1} to {observed.reached}"
     else:
-        lost_range = f"their blocks, up to {observed.reached} at least"
-    message = f"have lost {lost_range}; they wait, and do not make others in their place"
+        lost_range = f"all of their blocks, up to at least height {observed.reached}"
+    message = f"have lost {lost_range}, and will not commit new blocks in their place"
     if any(status.regaining for status in observed.statuses.values()):
-        progress = f"The blocks come back from the bucket, up to {best_height} so far"
-        return f"all nodes {message}. {progress}: there is nothing to do"
+        progress = f"The blocks are being restored from the bucket (up to height {best_height} so far)"
+        return f"all nodes {message}. {progress}, so no action is needed"
     away = [node.name for node in observed.validators if node.name not in observed.statuses]
     if away:
         affected = listing([member.member_id for member in responding_members])
-        steps = [f"Bring back {listing(away)}, which may have them", f"else {observed.how_to_restore()}"]
+        steps = [
+            f"Bring {listing(away)} back online, where the blocks may still exist",
+            f"Otherwise, {observed.how_to_restore()}",
+        ]
     else:
         affected = "all nodes"
-        steps = [f"To go on, {observed.how_to_restore()}"]
+        steps = [f"To recover, {observed.how_to_restore()}"]
         if best_height:
             instructions = observed.how_to_continue(best_height)
-            steps.append(f"or go on from block {best_height} without what was committed after it: {instructions}")
-    return f"{affected} {message}. {'; '.join(steps)}"
+            steps.append(
+                f"Alternatively, resume from block {best_height} and lose everything that was committed after it:"
+                f" {instructions}"
+            )
+    return f"{affected} {message}. {'. '.join(steps)}"
 
 
 def check_ready(observed: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
@@ -399,7 +438,7 @@ def check_ready(observed: ObservedWorld, quorum: Iterable[Condition]) -> Iterato
     """
     yield from (dataclasses.replace(item, type=reasons.READY) for item in quorum)
     if observed.topology.world.spec.gateway.replicas and not observed.serves_clients:
-        yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet: clients cannot reach the world")
+        yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet, so clients cannot reach the world")
 
 
 def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
@@ -417,33 +456,41 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
         yield true(kind, reasons.UPGRADE_PENDING, observed.refusal.message)
     leaving = [node.name for node in observed.validators if node.leaving and observed.is_member(node)]
     if leaving and observed.refusal is None:
-        yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
+        yield true(
+            kind,
+            reasons.LEAVING,
+            f"these validators are leaving the membership directory, and will then be stopped: {listing(leaving)}",
+        )
     joining = [node.name for node in observed.topology.members if observed.directory and not observed.is_member(node)]
     if (
         observed.directory
         and observed.topology.party
         and observed.topology.party not in members_by_party(observed.directory)
     ):
-        message = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
+        message = (
+            "this party follows the world, and will vote after the other parties have admitted it. Send its card to"
+            " another party"
+        )
         if any(key_id in observed.membership.history.owners for key_id in observed.membership.active.values()):
             message = (
-                "the others have removed this party, which only follows the world. To come back, send one its card"
+                "the other parties have removed this party, so it only follows the world. To rejoin, send its card to"
+                " another party"
             )
-        yield true(kind, reasons.NOT_ADMITTED, f"{message}, for `agentworld governance prepare admit`")
+        yield true(kind, reasons.NOT_ADMITTED, f"{message}, which then runs `agentworld governance prepare admit`")
     elif joining:
-        yield true(kind, reasons.JOINING, f"syncing before they vote: {listing(joining)}")
+        yield true(kind, reasons.JOINING, f"these validators are syncing before they can vote: {listing(joining)}")
     starting = [
         node.name
         for node in observed.topology.members
         if not observed.is_suspended(node) and not observed.is_ready(node)
     ]
     if starting:
-        yield true(kind, reasons.STARTING, f"not ready yet: {listing(starting)}")
+        yield true(kind, reasons.STARTING, f"these validators are not ready yet: {listing(starting)}")
     rotations = observed.membership.plan.rotations if observed.membership.plan else {}
     # Skip rotations that need no action, such as one that only waits for the end of its overlap period.
     rotating = [name for name, rotation in rotations.items() if not is_idle(rotation.step)]
     if rotating:
-        yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
+        yield true(kind, reasons.ROTATION, f"key rotation is in progress for {listing(rotating)}")
 
 
 def check_moving(observed: ObservedWorld) -> Iterator[Condition]:
@@ -457,13 +504,13 @@ def check_moving(observed: ObservedWorld) -> Iterator[Condition]:
     if observed.topology.world.spec.hibernated:
         yield _hibernated(kind)
     elif progress is None:
-        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
+        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator is responding; {_SEE_VALIDATORS}")
     elif progress.stalled:
         # Report only stalls. Whether the world is idle or busy changes with every action, too often for a condition.
-        remedy = f"`{observed.how_to_ask_for_votes()}` shows more; {_describe_lost_keys(observed)}"
+        remedy = f"Run `{observed.how_to_ask_for_votes()}` for details. {_describe_lost_keys(observed)}"
         yield false(kind, progress.state, f"{progress.message}. {remedy}")
     elif progress.state in (reasons.STARTING, CATCHING_UP):
-        yield unknown(kind, reasons.STARTING, "no validator has caught up, so none knows whether a block is due")
+        yield unknown(kind, reasons.STARTING, "no validator is in sync, so it is unknown whether a block is due")
 
 
 def check_directory(observed: ObservedWorld) -> Iterator[Condition]:
@@ -471,12 +518,14 @@ def check_directory(observed: ObservedWorld) -> Iterator[Condition]:
     kind = reasons.DIRECTORY_CONVERGED
     pending = observed.membership.pending
     if observed.directory is None:
-        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node answers; {_SEE_VALIDATORS}")
+        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node is responding; {_SEE_VALIDATORS}")
         return
     refused = observed.membership.refused_directory
     if refused is not None:
         problem = (
-            f"no node takes the next directory: {refused.node}" if refused.node else "no next directory can be signed"
+            f"all nodes reject the next membership directory: {refused.node}"
+            if refused.node
+            else "the next membership directory cannot be signed"
         )
         yield false(kind, reasons.DIRECTORY_REFUSED, f"{problem}: {refused.error}")
     waiting = [draft for draft in observed.unsigned if draft.document == pending]
@@ -486,8 +535,10 @@ def check_directory(observed: ObservedWorld) -> Iterator[Condition]:
         yield false(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
     behind = observed.behind_directory()
     if behind:
-        message = f"the newest list of members (epoch {observed.directory.epoch}) has not reached {listing(behind)} yet"
-        yield false(kind, reasons.NODES_PENDING, f"{message}; they fetch it by themselves")
+        message = (
+            f"the latest membership directory (epoch {observed.directory.epoch}) has not reached {listing(behind)} yet"
+        )
+        yield false(kind, reasons.NODES_PENDING, f"{message}; nodes fetch it automatically")
 
 
 def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
@@ -498,14 +549,16 @@ def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iter
     kind = reasons.REVOCATIONS_CONVERGED
     plan = observed.membership.revocations
     if plan.refused:
-        message = _joined(f"key {key_id} is not revoked: {error}" for key_id, error in plan.refused.items())
+        message = _joined(f"key {key_id} cannot be revoked: {error}" for key_id, error in plan.refused.items())
         yield false(kind, reasons.REVOCATION_REFUSED, message)
     if plan.replace_first:
-        message = f"replaced before they are revoked, to keep the quorum: {listing(plan.replace_first)}"
+        message = (
+            f"these keys are replaced before they are revoked, to preserve the quorum: {listing(plan.replace_first)}"
+        )
         yield false(kind, reasons.REPLACED_FIRST, message)
     refusals = sorted((key_id, item.node, str(item.error)) for key_id, item in observed.membership.refused_revocations)
     if refusals:
-        message = _joined(f"{node} refuses the revocation of {key_id}: {error}" for key_id, node, error in refusals)
+        message = _joined(f"{node} rejects the revocation of key {key_id}: {error}" for key_id, node, error in refusals)
         yield false(kind, reasons.KEY_REFUSED, message)
     waiting = [draft for draft in observed.unsigned if isinstance(draft.document, Revocation)]
     if waiting:
@@ -517,18 +570,21 @@ def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iter
     pending = dict.fromkeys(name for key_id in observed.membership.statements for name in observed.unconfirmed(key_id))
     if pending:
         names = listing([differing.get(name, name) for name in pending])
-        message = f"not confirmed by {names}; they refuse the keys before they speak again"
+        message = (
+            f"revocations have not been confirmed by {names}; a node applies the revocations that it missed before it"
+            " participates again"
+        )
         previous = before.get(kind, {})
         since = parse_time(str(previous.get("lastTransitionTime"))) if previous.get("status") == FALSE else None
         if since is not None and observed.now_ms - since >= STALLED_MS:
-            yield false(kind, reasons.REVOCATION_STALLED, f"{message}. Bring these nodes back, or remove them")
+            yield false(kind, reasons.REVOCATION_STALLED, f"{message}. Bring these nodes back online, or remove them")
         else:
             yield false(kind, reasons.NODES_PENDING, message)
     # Skip unresponsive nodes. Other conditions report them, and a revocation that they missed is reported above.
     diverged = [differing[name] for name, item in mismatches.items() if item.state != "silent"]
     if diverged:
-        message = f"not the same keys are revoked at {listing(diverged)}"
-        remedy = "They take over by themselves what they lack; if it lasts, read their logs"
+        message = f"the set of revoked keys differs on {listing(diverged)}"
+        remedy = "Nodes fetch missing revocations automatically. If this persists, check their logs"
         yield false(kind, reasons.NODES_DIVERGED, f"{message}. {remedy}")
     if plan.unknown:
         yield true(kind, reasons.UNKNOWN_KEY, describe_unknown_keys(plan.unknown))
@@ -552,15 +608,15 @@ def _check_unsigned_revocations(observed: ObservedWorld) -> Iterator[Condition]:
     elif observed.membership.in_force is None:
         cause = "no node is in sync"
     else:
-        cause = "the revocation has not been signed; if this lasts, see Degraded"
-    message = f"not revoked yet: {listing(key_ids)}, because {cause}"
+        cause = "the revocation has not been signed. If this persists, see the Degraded condition"
+    message = f"these keys are not revoked yet: {listing(key_ids)}, because {cause}"
     yield false(reasons.REVOCATIONS_CONVERGED, reasons.REVOCATION_PENDING, message)
 
 
 def describe_unknown_keys(key_ids: Sequence[str]) -> str:
     """Return the warning for key IDs in ``spec.revoked`` that match no key of the world."""
-    message = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
-    return f"{message}. `agentworld keys list` shows the ids"
+    message = f"these IDs in spec.revoked match no key of this world, so they revoke nothing: {listing(key_ids)}"
+    return f"{message}. Run `agentworld keys list` to see the key IDs"
 
 
 def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
@@ -571,7 +627,7 @@ def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[
     succeeded.
     """
     if observed.missing_secrets:
-        message = f"{_joined(observed.missing_secrets)}. The alerts wait, and go out once it is there"
+        message = f"{_joined(observed.missing_secrets)}. Alerts are queued, and are delivered when the entry exists"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, message)
     # Dead letters count as pending while they are redelivered. Keep the condition False until that has succeeded.
     was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
@@ -580,14 +636,14 @@ def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[
         # Name the sinks but do not quote their errors, which may change with every retry and so change the condition.
         refusing = sorted({name for item in observed.statuses.values() for name in item.alerts.refusing})
         to_sinks = f" to {listing(refusing)}" if refusing else ""
-        message = f"alerts of {listing(affected)} could not be delivered{to_sinks}, and are kept as dead letters"
-        remedy = "`agentworld alerts list` and `dead-letters list` say why"
+        message = f"alerts from {listing(affected)} could not be delivered{to_sinks}, and are kept as dead letters"
+        remedy = "run `agentworld alerts list` and `agentworld dead-letters list` for details"
         yield false(reasons.ALERTS_DELIVERED, reasons.DEAD_LETTERS_GROWING, f"{message}; {remedy}")
 
 
 # Message fragments that several checks share.
 
-_SEE_VALIDATORS = "the status of each Validator says why"
+_SEE_VALIDATORS = "see the status of each Validator for details"
 
 
 def _joined(parts: Iterable[object]) -> str:
@@ -595,17 +651,20 @@ def _joined(parts: Iterable[object]) -> str:
 
 
 def _hibernated(kind: str) -> Condition:
-    message = "all nodes are stopped and their data is kept; set spec.hibernated to false to go on"
+    message = "all nodes are stopped and their data is kept; set spec.hibernated to false to resume the world"
     return false(kind, reasons.HIBERNATED, message)
 
 
 def _describe_pending_directory(pending: Directory) -> str:
-    return f"the next list of members (epoch {pending.epoch}: {pending.reason}) is signed, and in force in a few blocks"
+    return (
+        f"the next membership directory (epoch {pending.epoch}: {pending.reason}) is signed, and becomes active in a"
+        " few blocks"
+    )
 
 
 def _describe_drafts(observed: ObservedWorld, drafts: Sequence[Draft]) -> str:
     """Return a message that lists the drafts that need signatures, the missing signers, and the command to sign."""
-    messages = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
+    messages = [f"{draft.title} is waiting for signatures: {draft.missing()}" for draft in drafts]
     if not drafts[0].is_shared:  # every draft must be signed, and the command is too long to repeat
         return f"{_joined(messages)}. Next: {observed.how_to_sign(drafts[0])}"
     own_key_ids = observed.membership.active.values()

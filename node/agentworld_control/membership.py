@@ -81,8 +81,8 @@ REFUSAL_BACKOFF_MS = 10_000
 """How long to wait before signing another directory after all nodes have permanently rejected one."""
 
 _PARTY_NAME_TAKEN_REMEDY = (
-    "put a copy of it back, or have the others admit a new card with --replace. If this home never was the party"
-    " {party}, that name is taken: choose another"
+    "restore the key from a backup, or ask the other parties to admit a new card with --replace. If this control plane"
+    " has never been the party {party}, the name is already taken and you must choose another party name"
 )
 
 
@@ -356,7 +356,7 @@ class _MembershipReconciler:
                     current = await follow_directories(self._backend.client(name), previous, previous.epoch + 1)
                     self._history = self._history.then(previous, current)
             except AgentWorldError as error:
-                log.warning("the directories of node %s: %s", name, error)
+                log.warning("failed to fetch valid membership directories from node %s: %s", name, error)
             else:
                 held = {*self._key_ids(), *self._observation.peer_ids.values(), *self._observation.kept_key_ids}
                 self._remote_members = remote_member_ids(self._topology, genesis.directory, current, held)
@@ -521,7 +521,9 @@ class _MembershipReconciler:
                 signatures = {entry.key_id: entry for entry in statement.signatures}
                 valid = valid_signatures(signatures.values(), public_keys, signed_bytes(statement))
                 if len(valid) < current.governance_threshold:
-                    log.warning("the revocation of %s is ignored, as governance has not signed it", key_id)
+                    log.warning(
+                        "ignoring the revocation of key %s: it does not have enough valid governance signatures", key_id
+                    )
                     continue
             verified[key_id] = statement
         return verified
@@ -539,7 +541,7 @@ class _MembershipReconciler:
             try:
                 received = (await self._backend.client(name).revocations()).statements
             except AgentWorldError as error:
-                log.warning("the revocations of node %s: %s", name, error)
+                log.warning("failed to fetch revocations from node %s: %s", name, error)
                 continue
             for statement in received:
                 if statement.key_id in known or statement.key_id in verified:
@@ -548,7 +550,7 @@ class _MembershipReconciler:
                 try:
                     check_revocation(statement, current, revoked_key_ids=known, forced=True)
                 except AgentWorldError as error:
-                    log_format = "the revocation of %s, which node %s tells of, proves nothing: %s"
+                    log_format = "ignoring an invalid revocation of key %s reported by node %s: %s"
                     log.warning(log_format, statement.key_id, name, error)
                 else:
                     verified[statement.key_id] = statement
@@ -583,13 +585,13 @@ class _MembershipReconciler:
                     check_threshold(statement, current)
             except AgentWorldError as error:
                 message = f"the revocation of {key_id} cannot be signed: {error}"
-                key_errors.append((request.key, InvalidField(message, remedy="restore the private keys of governance")))
+                key_errors.append((request.key, InvalidField(message, remedy="restore the private governance keys")))
                 continue
             if draft is not None:
                 drafts.append(draft)
                 continue
             statements[key_id] = statement
-            log.warning("key %s of %s is revoked: %s", key_id, request.key, request.entry.reason)
+            log.warning("revoked key %s of %s: %s", key_id, request.key, request.entry.reason)
         await self._backend.store(replace(signed, revocations=statements))
         refusals = await self._publish_revocations(current, statements)
         max_unconfirmed = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
@@ -686,13 +688,13 @@ class _MembershipReconciler:
                 next_rotation_ms(self._keys[name].spec, self._backend.ring(name), now_ms=self._observation.now_ms)
             )
         for name, generation in plan.keys_to_create:
-            log.info("make generation %d of key %s", generation, name)
+            log.info("creating generation %d of key %s", generation, name)
             try:
                 await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
                 key_errors.append((name, error))
         for name, key_id in plan.keys_to_activate:
-            log.info("key %s signs with %s from now on", name, key_id)
+            log.info("MembershipKey %s now signs with key %s", name, key_id)
         result = replace(
             result,
             wrong_keys=tuple(key_errors),
@@ -726,12 +728,18 @@ class _MembershipReconciler:
                     build_next_directory(current, changes, now_ms=self._observation.now_ms), result.statements
                 )
             except AgentWorldError as error:
-                log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)
+                log_format = "failed to sign epoch %d of the membership directory of %s: %s"
+                log.warning(log_format, current.epoch + 1, current.world_id, error)
                 result = replace(result, refused_directory=Refusal(error=error))
             else:
                 if not collector.binds and (draft := collector.waiting(proposed, result.statements)):
                     return replace(result, unsigned=(*result.unsigned, draft))
-                log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
+                log.info(
+                    "proposing epoch %d of the membership directory of %s: %s",
+                    proposed.epoch,
+                    proposed.world_id,
+                    proposed.reason,
+                )
                 result = replace(result, pending=proposed, moved=True)
         signed = SignedDocuments(revocations=result.statements, directory=result.pending)
         await self._backend.store(signed)
@@ -771,7 +779,7 @@ class _MembershipReconciler:
         refusals = [refusal for refusal in outcomes if refusal is not None]
         if not refusals or len(refusals) < len(self._reports):
             return None
-        log.warning("directory epoch %d is refused: %s", pending.epoch, refusals[0].error)
+        log.warning("the nodes rejected epoch %d of the membership directory: %s", pending.epoch, refusals[0].error)
         return refusals[0]
 
     async def _write_key_directories(self, active: Mapping[str, str], rotations: Iterable[Rotation]) -> dict[str, str]:
@@ -814,10 +822,12 @@ def _needs_new_signatures(statement: Revocation, current: Directory) -> bool:
 def _member_id_taken_error(member_id: str) -> InvalidField:
     """Build the error for a Validator manifest whose ID belongs to a member that another party or backend runs."""
     remedy = (
-        "give this Validator another id. If the member was of this home, and its keys and its identity are lost, take"
-        f" it out first: agentworld governance prepare remove {member_id}"
+        "give this Validator another ID. If the member was managed by this control plane, and its keys and network"
+        f" identity are lost, remove the member first: agentworld governance prepare remove {member_id}"
     )
-    return InvalidField(f"{member_id} is a member that somebody else runs, and gets no key here", remedy=remedy)
+    return InvalidField(
+        f"member {member_id} is managed by another party or control plane, so no key is created for it", remedy=remedy
+    )
 
 
 async def _await_refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
@@ -832,7 +842,7 @@ async def _await_refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
         is_server_error = isinstance(error, GatewayError) and error.status >= 500
         if not error.retryable and not is_server_error:
             return Refusal(error=error, node=node)
-        log.debug("node %s: %s", node, error)
+        log.debug("the request to node %s failed: %s", node, error)
     return None
 
 
@@ -865,5 +875,7 @@ def parse_manifest_time(text: str, *, field: str) -> int:
         return 0
     milliseconds = parse_time(text)
     if milliseconds is None:
-        raise InvalidField("is not a time", field=field, value=text, remedy="write it as 2026-01-31T12:00:00Z")
+        raise InvalidField(
+            "is not a valid timestamp", field=field, value=text, remedy="use the format 2026-01-31T12:00:00Z"
+        )
     return milliseconds

@@ -120,7 +120,7 @@ class ObservedWorld(Observation):
 
     def explain_silence(self, name: str) -> str:
         """Return why a node does not respond: its startup progress if it is starting, or else a generic text."""
-        return f"starting: {self.startups[name]}" if name in self.startups else "does not answer"
+        return f"starting: {self.startups[name]}" if name in self.startups else "not responding"
 
     def describe_own_skew(self, skew: clock_skew.ClockSkew) -> str:
         """Return the message that reports the clock skew of a local node."""
@@ -129,7 +129,7 @@ class ObservedWorld(Observation):
     def how_to_govern(self, step: str, proposal: int) -> str:
         """Return the command that a user runs for the next step of a governance proposal, for use in a message.
 
-        ``step`` is ``shadow`` (try the proposal without changing anything), ``approve`` or ``apply``. ``proposal`` is
+        ``step`` is ``dry-run`` (try the proposal without changing anything), ``approve`` or ``apply``. ``proposal`` is
         the proposal's number.
         """
         return f"agentworld proposal {step} {proposal}"
@@ -140,11 +140,11 @@ class ObservedWorld(Observation):
 
     def how_to_restore(self) -> str:
         """Return the instructions for restoring the world when all nodes have lost blocks."""
-        return "restore the data folder of a validator from a backup"
+        return "restore the data directory of a validator from a backup"
 
     def how_to_continue(self, height: int) -> str:
         """Return the instructions for resuming the world from ``height``, giving up the lost later blocks."""
-        return f'give the World the annotation {CONTINUE_AT}: "{height}" and run `agentworld apply` with it'
+        return f'add the annotation {CONTINUE_AT}: "{height}" to the World\'s manifest and run `agentworld apply`'
 
     def how_to_ask_for_votes(self) -> str:
         """Return the command that shows which votes a validator is waiting for."""

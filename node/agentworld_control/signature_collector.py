@@ -185,7 +185,7 @@ class PartySignatureCollector(SignatureCollector):
                     item for item in await self._backend.client(name).drafts() if item not in self._gossiped
                 ]
             except AgentWorldError as error:
-                log.warning("the documents that wait at node %s: %s", name, error)
+                log.warning("failed to fetch pending governance documents from node %s: %s", name, error)
             else:
                 offered = self._gossiped
         self._external_drafts = self._cosigner_with(revoked).pending_drafts(self._stored_drafts, offered)
@@ -225,7 +225,7 @@ class PartySignatureCollector(SignatureCollector):
                     await self._backend.client(name).offer_draft(document)
                 except AgentWorldError as error:
                     # A node that is one block ahead rejects the draft, and older releases do not gossip drafts.
-                    log.debug("node %s passes no document on: %s", name, error)
+                    log.debug("node %s did not forward a governance document: %s", name, error)
 
     def _revocation_time(self, unsigned: Revocation, _requested_ms: int, revoked: Collection[str]) -> int:
         # A draft expires a fixed time after its timestamp, so the manifest's time is ignored. Reuse the timestamp of

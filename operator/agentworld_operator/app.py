@@ -76,15 +76,36 @@ def _drop_kopf_traceback(record: logging.LogRecord) -> bool:
     return True
 
 
+_HELP_EPILOG = """\
+environment variables:
+  POD_NAMESPACE           namespace that the operator runs in
+  POD_NAME                identity of this replica in leader election
+  WATCH_NAMESPACES        comma-separated namespaces to watch (default: all)
+  NODE_IMAGE              default container image of the nodes
+  NODE_IMAGE_PULL_POLICY  default image pull policy of the nodes
+  NODE_USER_ID            user ID that the nodes run as, or "any" to let the
+                          cluster assign it (default: 10001)
+  API_SERVER_PORTS        API server ports that the NetworkPolicies allow
+                          (default: 443,6443)
+  NODE_READERS            JSON list of NetworkPolicyPeers that may read the
+                          metrics of the validators
+  LOG_LEVEL               debug, info, warning or error (default: info)
+  HTTP_PORT               port for health checks and metrics (default: 8080)
+  WORKERS                 number of concurrent reconciles (default: 4)
+  KUBECONFIG              kubeconfig file to use when running outside a pod
+
+exit codes:
+  0  success, or shutdown on request
+  1  failure
+  2  invalid usage"""
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="agentworld-operator",
-        description="Looks after World, Validator and MembershipKey resources.",
-        epilog="Environment: POD_NAMESPACE, WATCH_NAMESPACES (commas; empty: all), NODE_IMAGE, NODE_IMAGE_PULL_POLICY,"
-        " NODE_USER_ID (10001; any: the cluster chooses),"
-        " API_SERVER_PORTS (443,6443) and NODE_READERS (a JSON list of peers) for NetworkPolicies,"
-        " LOG_LEVEL, HTTP_PORT (8080), WORKERS (4), KUBECONFIG outside of a pod."
-        " Exit codes: 0 ended as asked, 1 failed, 2 wrong usage.",
+        description="Kubernetes operator that reconciles World, Validator and MembershipKey resources.",
+        epilog=_HELP_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=metadata.version("agent-world"))
     parser.add_argument(
@@ -92,7 +113,10 @@ def _parser() -> argparse.ArgumentParser:
         nargs="?",
         choices=("run", "check"),
         default="run",
-        help="run (the default), or check that the API server knows our resources and lets us read them",
+        help=(
+            "run: start the operator (default); check: verify that the CRDs are installed and that the operator has"
+            " permission to list their resources"
+        ),
     )
     return parser
 
@@ -105,7 +129,7 @@ async def _run_until_signal(work: Coroutine[Any, Any, int]) -> int:
     try:
         return await task
     except asyncio.CancelledError:
-        log.info("ended as asked")
+        log.info("shutting down on request")
         return 0
 
 
@@ -121,7 +145,7 @@ async def _check(settings: Settings) -> int:
                     resources = await kube.find(kind, namespace)
                 except KubernetesError as error:
                     failures += 1
-                    _print_line(f"{kind}: cannot be read {where}: {_explain_list_error(error)}")
+                    _print_line(f"{kind}: failed to list resources {where}: {_explain_list_error(error)}")
                 else:
                     _print_line(f"{kind}: {len(resources)} {where}")
     finally:
@@ -137,9 +161,12 @@ def _print_line(text: str) -> None:
 def _explain_list_error(error: KubernetesError) -> str:
     """Return the message for a failed list request, with a hint if the CRDs or RBAC permissions are missing."""
     if error.status == 404:
-        return "the API server does not know it; install the custom resource definitions (crds.enabled of the chart)"
+        return (
+            "the API server does not recognize this kind; install the custom resource definitions (Helm value"
+            " crds.enabled)"
+        )
     if error.status in (401, 403):
-        return f"{error.message}; see rbac.create and watchNamespaces of the chart"
+        return f"{error.message}; check the Helm values rbac.create and watchNamespaces"
     return error.message
 
 
@@ -170,7 +197,7 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
     try:
         await web.TCPSite(runner, port=settings.http_port).start()
     except OSError as error:
-        message = f"cannot be listened on: {error.strerror}"
+        message = f"failed to listen on this port: {error.strerror}"
         raise InvalidField(message, field="HTTP_PORT", value=settings.http_port, remedy="use another port") from error
     tasks = [
         *(

@@ -156,8 +156,9 @@ class Controller:
     async def report_other_operator(self, namespace: str, other: str) -> None:
         """Warn, in the log and in an Event on each World, that the operator ``other`` manages the namespace."""
         message = (
-            f"operator {other} looks after namespace {namespace} and holds its Lease {LEASE}; operator {self._name}"
-            " watches it too and does nothing there. Uninstall one of them, or give them different watchNamespaces"
+            f"operator {other} manages namespace {namespace} and holds its Lease {LEASE}. Operator {self._name} also"
+            " watches this namespace, but makes no changes in it. Uninstall one of the operators, or give them"
+            " different watchNamespaces"
         )
         log.warning("%s", message)
         await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, message)
@@ -165,8 +166,8 @@ class Controller:
     async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
         """Post a warning Event on each World of a namespace for which the Lease requests keep failing."""
         message = (
-            f"operator {self._name} cannot take Lease {LEASE}, so changes are not applied and status is outdated:"
-            f" {error}. Check the namespace's quota, its admission policies and the operator's RoleBinding"
+            f"operator {self._name} failed to acquire Lease {LEASE}, so changes are not applied and the status is"
+            f" outdated: {error}. Check the namespace's quota, its admission policies and the operator's RoleBinding"
         )
         await self._warn_worlds(namespace, reasons.RECONCILE_FAILED, message)
 
@@ -177,7 +178,10 @@ class Controller:
     def liveness_error(self) -> str | None:
         """Return why the operator needs a restart (its workers are stuck), or None if it is healthy."""
         if self.queue.stalled() > STUCK_SECONDS:
-            return f"no reconcile has ended for {self.queue.stalled():.0f} s while a world waits for its own"
+            return (
+                f"no reconcile has finished for {self.queue.stalled():.0f} s, although a World is waiting to be"
+                " reconciled"
+            )
         return None
 
     def readiness_error(self) -> str | None:
@@ -238,15 +242,15 @@ class Controller:
         try:
             listed = {kind: await self._list(scope, kind) for kind in OWN_KINDS}
         except Exception as error:
-            message = f"cannot list {scope}: {_describe_error(error)}"
+            message = f"failed to list resources in {scope}: {_describe_error(error)}"
             if message != scope.error:
-                remedy = "check that it exists, and that the chart's CRDs and RoleBinding are installed"
+                remedy = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
                 is_internal = not isinstance(error, AgentWorldError)
                 log.warning("%s. Retrying; if this persists, %s", message, remedy, exc_info=is_internal)
             scope.error = message
             return
         if scope.error:
-            log.info("listing %s works again", scope)
+            log.info("listing resources in %s succeeded again", scope)
         scope.error = ""
         self._has_listed = True
         scope.readable.set()
@@ -293,7 +297,7 @@ class Controller:
         for kind, objects in listed.items():
             scope.watches.check(kind, objects)
         if scope.watches.deaf:
-            log.warning("the watch of %s in %s has missed changes", ", ".join(scope.watches.deaf), scope)
+            log.warning("the watch of %s in %s has missed changes, restarting it", ", ".join(scope.watches.deaf), scope)
             scope.restart_watches.set()
 
     async def poll(self) -> None:
@@ -320,7 +324,7 @@ class Controller:
             with fenced(functools.partial(self.leadership.check, key.namespace, term)):
                 outcome = await self._reconcile_or_report(context, key)
         except NotLeading as error:
-            log.warning("%s: %s; the pass ends", key, error)
+            log.warning("%s: aborting the reconcile: %s", key, error)
             return 0.0
         if outcome.exists:
             self._last_reconciles[key] = _LastReconcile(outcome, self._clock())
@@ -343,7 +347,7 @@ class Controller:
                     async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                         await report_failure(context, key.namespace, key.name, _describe_error(error))
                 except (KubernetesError, TimeoutError) as report_error:
-                    log.warning("%s: cannot write the failure to its status: %r", key, report_error)
+                    log.warning("%s: failed to record the reconcile error in the status: %r", key, report_error)
             raise
         self._failing_since.pop(key, None)
         return outcome
@@ -383,7 +387,7 @@ class Controller:
             ):
                 self.queue.add(key)
         except Exception as error:
-            log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
+            log.warning("%s: failed to poll the nodes: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
             # A reconcile reads the same sources, and reports a persistent failure in the World's status.
             self.queue.add(key, delay=FAILING_SECONDS)
         finally:

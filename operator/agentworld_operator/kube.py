@@ -173,7 +173,7 @@ class KubernetesApi:
                 )
                 data = await response.read()
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise KubernetesError(f"{method} {path}: no answer ({error})", status=0) from error
+            raise KubernetesError(f"{method} {path}: no response from the API server ({error})", status=0) from error
         except ApiException as error:
             raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
         if not 200 <= response.status <= 299:
@@ -213,7 +213,7 @@ async def connect() -> KubernetesApi:
             await config.load_kube_config(client_configuration=settings)
     except (config.ConfigException, OSError) as error:
         raise KubernetesError(
-            f"no credentials for an API server: {error}; run in a pod, or set KUBECONFIG", status=0
+            f"failed to load Kubernetes credentials: {error}; run the operator in a pod, or set KUBECONFIG", status=0
         ) from error
     return create_api(settings)
 

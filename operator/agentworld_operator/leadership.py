@@ -112,7 +112,7 @@ class Leadership:
     def check(self, namespace: str, term: int) -> None:
         """Raise NotLeading unless this operator still holds the namespace's Lease in the given term."""
         if self.term(namespace) != term:
-            raise NotLeading(f"Lease {namespace}/{LEASE} is not held any more in term {term}")
+            raise NotLeading(f"this operator no longer holds Lease {namespace}/{LEASE} in term {term}")
 
     def join(self, namespace: str) -> None:
         """Start competing for the Lease of a namespace. Do nothing if this operator already does."""
@@ -148,7 +148,7 @@ class Leadership:
         )
         for (namespace, _), outcome in zip(held, outcomes, strict=True):
             if isinstance(outcome, Exception):
-                log.warning("Lease %s/%s has to expire: %s", namespace, LEASE, outcome)
+                log.warning("failed to release Lease %s/%s, leaving it to expire: %s", namespace, LEASE, outcome)
 
     async def sync_lease(self, namespace: str) -> float | None:
         """Run one election round for a namespace: read its Lease, then acquire, renew or release it as needed.
@@ -167,7 +167,7 @@ class Leadership:
                 await self._report_failure(namespace, state, error)
                 raise
             # The namespace may have been deleted, and then retrying the release would never end.
-            log.info("Lease %s/%s has to expire: %s", namespace, LEASE, error)
+            log.info("failed to release Lease %s/%s, leaving it to expire: %s", namespace, LEASE, error)
         state.failing_since_ms = state.failure_reported_ms = None
         if not wanted:
             del self._leases[namespace]
@@ -175,7 +175,11 @@ class Leadership:
                 self.join(namespace)
             return None
         if not was_leader and self.term(namespace) is not None:
-            log.info("namespace %s is looked after from here, in term %s of its Lease", namespace, self.term(namespace))
+            log.info(
+                "acquired the Lease of namespace %s in term %s, and now managing the namespace",
+                namespace,
+                self.term(namespace),
+            )
             state.other_holder, state.other_reported_ms = "", None
             self._listener.on_lease_acquired(namespace)
         await self._check_other_operator(namespace, state)
@@ -197,7 +201,9 @@ class Leadership:
                     return
                 state.live = await self._write(namespace, state.live, decision)
         except TimeoutError:
-            raise KubernetesError(f"Lease {LEASE}: no answer in {RETRY_SECONDS:.0f} s", status=0) from None
+            raise KubernetesError(
+                f"the request for Lease {LEASE} timed out after {RETRY_SECONDS:.0f} s", status=0
+            ) from None
         except KubernetesError as error:
             # Nothing can be created in a terminating namespace, not even the Lease. There is then no other operator to
             # keep out, so we continue without a Lease.

@@ -16,7 +16,11 @@ from agentworld_operator.controller import Controller
 Series = list[tuple[dict[str, str], float]]
 
 METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
-    "agentworld_operator_worlds": ("gauge", "Worlds that this operator manages", lambda controller: controller.worlds),
+    "agentworld_operator_worlds": (
+        "gauge",
+        "Number of Worlds that this operator manages",
+        lambda controller: controller.worlds,
+    ),
     "agentworld_operator_degraded": (
         "gauge",
         "1 for each World that is invalid or has the condition Degraded, by world and reason",
@@ -26,52 +30,52 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_revocations_unconfirmed": (
         "gauge",
-        "Revoked keys that some node has not confirmed",
+        "Number of key revocations that at least one node has not confirmed",
         lambda controller: controller.unconfirmed,
     ),
     "agentworld_operator_outdated": (
         "gauge",
-        "Validators, and Deployments of gateways and observers, that have yet to follow a change, by world",
+        "Number of validators and of gateway and observer Deployments that are waiting for a rolling update, by world",
         lambda controller: [({"world": world}, count) for world, count in sorted(controller.outdated.items())],
     ),
     "agentworld_operator_events_total": (
         "counter",
-        "Events of Worlds, by reason: ValidatorReplaced, KeyRotated, KeyRevoked and others",
+        "Kubernetes Events emitted for Worlds, by reason (such as ValidatorReplaced, KeyRotated or KeyRevoked)",
         lambda controller: [({"reason": reason}, count) for reason, count in sorted(controller.event_counts.items())],
     ),
     "agentworld_operator_namespaces": (
         "gauge",
-        "Namespaces that this operator manages",
+        "Number of namespaces that this operator manages",
         lambda controller: controller.leadership.held,
     ),
     "agentworld_operator_namespaces_left": (
         "gauge",
-        "Namespaces that another operator manages although this one watches them too",
+        "Number of namespaces that this operator watches, but that another operator manages",
         lambda controller: controller.leadership.held_by_others,
     ),
     "agentworld_operator_namespace_unavailable": (
         "gauge",
-        "1 for each namespace that the operator cannot list or take the Lease of, by watched_namespace",
+        "1 for each namespace in which the operator cannot list resources or acquire its Lease, by watched_namespace",
         lambda controller: [({"watched_namespace": namespace}, 1) for namespace in controller.unavailable_namespaces],
     ),
     "agentworld_operator_queue_depth": (
         "gauge",
-        "Worlds that wait for a reconcile or are in one",
+        "Number of Worlds that are waiting for a reconcile or being reconciled",
         lambda controller: controller.queue.depth(),
     ),
     "agentworld_operator_queue_age_seconds": (
         "gauge",
-        "Delay of the reconcile that is most overdue",
+        "Delay of the most overdue reconcile, in seconds",
         lambda controller: controller.queue.age(),
     ),
     "agentworld_operator_reconciles_total": (
         "counter",
-        "Reconciles that succeeded",
+        "Successful reconciles",
         lambda controller: controller.queue.done,
     ),
     "agentworld_operator_reconcile_failures_total": (
         "counter",
-        "Reconciles that failed",
+        "Failed reconciles",
         lambda controller: controller.queue.failed,
     ),
     "agentworld_operator_watch_events_total": (
@@ -81,15 +85,15 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_deaf_watches": (
         "gauge",
-        "Kinds of resources whose watch has missed changes",
+        "Number of resource kinds whose watch has missed changes",
         lambda controller: len(controller.deaf_kinds),
     ),
     "agentworld_operator_node_polls_total": (
         "counter",
-        "Rounds in which all nodes were asked for their status",
+        "Polling rounds in which the operator requested the status of all nodes",
         lambda controller: controller.polls,
     ),
-    "agentworld_operator_api_requests_total": ("counter", "Requests to the API server, by verb", None),
+    "agentworld_operator_api_requests_total": ("counter", "Requests to the Kubernetes API server, by verb", None),
 }
 """The type, help text and reader function of each metric, by metric name.
 

@@ -102,7 +102,7 @@ class WorkQueue(Generic[K]):
             async with asyncio.timeout(detach_seconds):
                 await self._worker_freed.wait()
         if not self._worker_freed.is_set():
-            log.debug("%s: is slow, and continues in the background", self._attached.pop(0))
+            log.debug("%s: the reconcile is slow, continuing it in the background", self._attached.pop(0))
 
     async def _work(self, reconcile: Reconcile[K], key: K) -> None:
         """Process one key, and schedule it again if it asks for that or fails."""
@@ -111,11 +111,11 @@ class WorkQueue(Generic[K]):
             delay = await reconcile(key)
         except AgentWorldError as error:
             delay = self._record_failure(key)
-            log.warning("%s: %s; again in %.1f s", key, error, delay)
+            log.warning("%s: failed to reconcile: %s; retrying in %.1f s", key, error, delay)
         except Exception:
             # An unexpected error for one key must not stop the queue.
             delay = self._record_failure(key)
-            log.exception("%s: failed; again in %.1f s", key, delay)
+            log.exception("%s: failed to reconcile because of an unexpected error; retrying in %.1f s", key, delay)
         else:
             self.done += 1
             self._failures.pop(key, None)

@@ -48,14 +48,16 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
     for namespace in namespaces:
         if not is_id(namespace):
             raise InvalidField(
-                "does not name a namespace",
+                "is not a valid namespace name",
                 field="WATCH_NAMESPACES",
                 value=namespace,
-                remedy="give names separated by commas, or leave it empty for all namespaces",
+                remedy="use a comma-separated list of namespaces, or leave it empty to watch all namespaces",
             )
     level = environment.get("LOG_LEVEL", "info").lower() or "info"
     if level not in LOG_LEVELS:
-        raise InvalidField("is no log level", field="LOG_LEVEL", value=level, remedy=f"use {', '.join(LOG_LEVELS)}")
+        raise InvalidField(
+            "is not a valid log level", field="LOG_LEVEL", value=level, remedy=f"use one of {', '.join(LOG_LEVELS)}"
+        )
     return Settings(
         namespaces=tuple(dict.fromkeys(namespaces)),
         own_namespace=environment.get("POD_NAMESPACE", "") or "default",
@@ -84,7 +86,12 @@ def _parse_ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
     """Parse the variable ``name`` as comma-separated TCP ports. Return an empty tuple if it is unset."""
     texts = [part.strip() for part in environment.get(name, "").split(",") if part.strip()]
     if not all(text.isdecimal() and 0 < int(text) <= 65_535 for text in texts):
-        raise InvalidField("are no ports", field=name, value=environment[name], remedy="give numbers, such as 443,6443")
+        raise InvalidField(
+            "is not a valid list of ports",
+            field=name,
+            value=environment[name],
+            remedy="use comma-separated port numbers, such as 443,6443",
+        )
     return tuple(int(text) for text in texts)
 
 
@@ -97,7 +104,7 @@ def _parse_peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str
         peers = None
     if not isinstance(peers, list) or not all(isinstance(peer, dict) for peer in peers):
         raise InvalidField(
-            "is no list of peers",
+            "is not a JSON list of peers",
             field=name,
             value=text,
             remedy='use NetworkPolicyPeers, such as [{"podSelector": {}}]',
@@ -111,5 +118,7 @@ def _parse_int(environment: Mapping[str, str], name: str, default: int, *, minim
     if not text:
         return default
     if not text.isdecimal() or not minimum <= int(text) <= maximum:
-        raise InvalidField("is out of range", field=name, value=text, remedy=f"use {minimum} to {maximum}")
+        raise InvalidField(
+            "is out of range", field=name, value=text, remedy=f"use an integer from {minimum} to {maximum}"
+        )
     return int(text)

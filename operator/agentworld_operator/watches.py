@@ -54,10 +54,10 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
                 scope.restart_watches, _run_in_thread(functools.partial(_run_kopf, on_event, scope.namespace))
             )
         except Exception as error:  # noqa: BLE001 - the watches must restart after any error
-            log.warning("the watches of %s have ended: %s: %s", scope, type(error).__name__, error)
+            log.warning("the watches of %s failed: %s: %s", scope, type(error).__name__, error)
         if loop.time() - started_at > 2 * MAX_BACKOFF_SECONDS:
             backoff.reset()
-        log.info("the watches of %s begin again in %.0f s", scope, backoff.delay)
+        log.info("restarting the watches of %s in %.0f s", scope, backoff.delay)
         await asyncio.sleep(backoff.delay)
         backoff.increase()
 

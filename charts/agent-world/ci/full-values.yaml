@@ -1,4 +1,4 @@
-# Everything that a values file can say, so that every branch of the templates is rendered.
+# Override as many values as possible, so that every branch of the templates is rendered.
 nameOverride: worlds
 commonLabels:
   team: simulations

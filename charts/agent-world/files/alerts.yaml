@@ -1,5 +1,5 @@
-# Alert rules for Prometheus, which also loads this file as it is. The label agentworld_dev_world is that of the pods:
-# the chart's PodMonitor passes it on.
+# Prometheus alerting rules. The chart wraps them in a PrometheusRule, and Prometheus can also load this file directly.
+# The chart's PodMonitor copies the label agentworld_dev_world from the pods to their metrics.
 groups:
   - name: agent-world
     rules:
@@ -8,59 +8,63 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} commits no block although one is due.
+          summary: World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} has stopped committing blocks.
           description: >-
-            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The condition Moving
-            says what the validators wait for and what to do. No committed action is lost.
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Moving
+            condition explains why the validators are waiting, and how to fix it. No committed action is lost.
 
       - alert: WorldDegraded
         expr: agentworld_operator_degraded > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "World {{ $labels.world }} is in trouble: {{ $labels.reason }}."
+          summary: World {{ $labels.world }} is degraded ({{ $labels.reason }}).
           description: >-
-            Run `kubectl describe aw` for this World. The condition Degraded, or Ready where the manifests are wrong,
-            names the cause and the remedy.
+            Run `kubectl describe aw` for this World. The Degraded condition gives the cause and the remedy. If the
+            manifests are invalid, see the Ready condition.
 
       - alert: NodeBehind
         expr: agentworld_network_height - agentworld_head_height > 10
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} lacks {{ $value }} blocks that others have.
+          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} is {{ $value }} blocks behind its peers.
           description: >-
-            It fetches them by itself. If the number does not fall, run
-            `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and read its log.
+            The node fetches missing blocks automatically. If the lag does not decrease, run `kubectl exec -n
+            {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and check the log of the pod.
 
       - alert: NodeStorageNearlyFull
         expr: agentworld_storage_used_ratio >= 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The volume of {{ $labels.namespace }}/{{ $labels.pod }} is {{ $value | humanizePercentage }} full.
+          summary: >-
+            The volume of node {{ $labels.namespace }}/{{ $labels.pod }} is {{ $value | humanizePercentage }} full.
           description: >-
-            The node stops when the volume is full. Raise storage.size or storage.maxSize in the World or Validator. If
-            the volume does not grow, `kubectl describe pvc -n {{ $labels.namespace }}` shows why.
+            The node stops when its volume is full. Increase storage.size or storage.maxSize in the World or Validator.
+            If the volume does not expand, `kubectl describe pvc -n {{ $labels.namespace }}` shows why.
 
       - alert: NodeStorageFull
         expr: agentworld_storage_full == 1
         labels: {severity: critical}
         annotations:
-          summary: The data folder of {{ $labels.namespace }}/{{ $labels.pod }} is full, so the node has stopped working.
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} has stopped working because its data directory is full.
           description: >-
-            Enlarge storage.size in the World or Validator, or free space on the volume. Nothing is lost. With
-            storage.maxSize a volume grows before it is full.
+            Increase storage.size in the World or Validator, or free up space on the volume. No data is lost. Set
+            storage.maxSize to expand the volume automatically before it fills up.
 
       - alert: NodeStorageLocked
         expr: agentworld_storage_locked == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Another process has locked a database of {{ $labels.namespace }}/{{ $labels.pod }}, so the node has stopped working.
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} has stopped working because another process has locked one of
+            its databases.
           description: >-
-            The node's log names the file. Close the program that is writing to it, and the node continues. Nothing is
-            lost.
+            The node's log names the locked file. Stop the program that is writing to it, and the node resumes. No data
+            is lost.
 
       - alert: WorldStateNearlyFull
         expr: >-
@@ -69,14 +73,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The state of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} uses
-            {{ $value | humanizePercentage }} of its maximum size.
+            The state of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} is at
+            {{ $value | humanizePercentage }} of its size limit.
           description: >-
-            Actions that would exceed the limit are refused. Give the nodes more memory and raise the limit with
-            agentworld proposal state-limit, or delete data that nobody needs.
+            Actions that would exceed the limit are refused. Give the nodes more memory and increase the limit with
+            `agentworld proposal state-limit`, or delete data that is no longer needed.
 
       - alert: ConflictingVotes
-        # Proofs are kept for ever, so only those of the last day count.
+        # Nodes keep proofs permanently, so alert only on proofs that appeared in the last day.
         expr: >-
           max by (namespace, agentworld_dev_world) (agentworld_evidence) > (
             max by (namespace, agentworld_dev_world) (agentworld_evidence offset 1d)
@@ -85,11 +89,13 @@ groups:
           or max by (namespace, agentworld_dev_world) (agentworld_own_votes_heard_total) > 0
         labels: {severity: critical}
         annotations:
-          summary: A validator of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} votes twice, or another node has its key.
+          summary: >-
+            A validator of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} has signed conflicting
+            votes, or another node is using its key.
           description: >-
-            `agentworld evidence list`, run in the pod of a validator, names the culprit. Revoke its key (spec.revoked of
-            its MembershipKey) and find out who else holds it. If another party runs it, tell that party, or propose to
-            put it out: `agentworld governance prepare remove`.
+            Run `agentworld evidence list` in the pod of a validator to identify the offender. Revoke its key
+            (spec.revoked of its MembershipKey), and find out who else has the key. If another party runs the validator,
+            notify that party, or propose its removal with `agentworld governance prepare remove`.
 
       - alert: RevocationUnconfirmed
         expr: >-
@@ -98,78 +104,89 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} does not know every revoked key, so it still accepts one.
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} has not received all key revocations, so it still accepts a
+            revoked key.
           description: >-
-            It asks the others by itself. If it cannot reach them, check its network with
-            `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor`, or stop it.
+            The node requests missing revocations from its peers automatically. If it cannot reach them, check its
+            network with `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor`, or
+            stop the node.
 
       - alert: ActionsExpire
-        # A counter that has just appeared has no increase yet.
+        # increase() is 0 for a counter that has just appeared, so the second clause covers that case.
         expr: >-
           increase(agentworld_actions_expired_total[10m]) > 0
           or (agentworld_actions_expired_total unless agentworld_actions_expired_total offset 10m) > 0
         labels: {severity: warning}
         annotations:
-          summary: Actions at {{ $labels.namespace }}/{{ $labels.pod }} waited too long for a block and were dropped.
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} has dropped actions that expired before they were included in
+            a block.
           description: >-
-            Agents must send them again. If the world commits blocks, it gets more actions than it can take: send fewer,
-            or raise the limits of its mempool and blocks.
+            Agents must submit these actions again. If the world is still committing blocks, it is overloaded. Submit
+            fewer actions, or increase the limits of its mempool and blocks.
 
       - alert: ActionsSetAside
-        # A counter that has just appeared has no increase yet.
+        # increase() is 0 for a counter that has just appeared, so the second clause covers that case.
         expr: >-
           increase(agentworld_actions_set_aside_total[10m]) > 0
           or (agentworld_actions_set_aside_total unless agentworld_actions_set_aside_total offset 10m) > 0
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.namespace }}/{{ $labels.pod }} could not execute actions and dropped them
-            (cause {{ $labels.cause }}, module {{ $labels.module }}).
+            Node {{ $labels.namespace }}/{{ $labels.pod }} failed to execute actions and dropped them (cause
+            {{ $labels.cause }}, module {{ $labels.module }}).
           description: >-
-            The log of this pod names the actions. After a timeout, make the module do less work in one action, or give
-            the validators more CPU.
+            The pod's log lists the actions. If the cause is a timeout, reduce the work that the module does for one
+            action, or give the validators more CPU.
 
       - alert: BeatPostponed
         expr: max by (namespace, agentworld_dev_world) (agentworld_beat_postponed) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Time stands still in World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }}, because its beat fails.
+          summary: >-
+            Time has stopped in World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} because its beat
+            (periodic timer event) is failing.
           description: >-
-            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The condition Degraded
-            names the module. Actions are still committed, so you can publish corrected rules.
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Degraded
+            condition names the failing module. Actions are still being committed, so you can publish corrected rules.
 
       - alert: BackupOld
-        # A node without a bucket says 0.
+        # A node without a bucket reports 0.
         expr: min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0) > 3 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The last complete copy of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} is {{ $value | humanizeDuration }} old.
+          summary: >-
+            The latest complete backup of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} is
+            {{ $value | humanizeDuration }} old.
           description: >-
-            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. Under Storage,
-            Bucket Problem says why nodes cannot write to the bucket, and what to do.
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Bucket Problem
+            field under Storage explains why the nodes cannot write to the bucket, and how to fix it.
 
       - alert: PruningSuspended
-        # One node is enough: only the node that was asked for a damaged block knows of the damage.
+        # One node is enough, because only the node that was asked for a damaged block detects the damage.
         expr: max by (namespace, agentworld_dev_world) (agentworld_pruning_suspended) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The bucket of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} does not return pruned blocks, so volumes grow.
+          summary: >-
+            Pruning is suspended in World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} because pruned
+            blocks cannot be read back from its bucket, so its volumes keep growing.
           description: >-
-            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. Under Storage,
-            Bucket Problem names the cause and the remedy.
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Bucket Problem
+            field under Storage gives the cause and the remedy.
 
       - alert: AlertsUndelivered
         expr: agentworld_dead_letters > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} cannot deliver {{ $value }} alerts.
+          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} has failed to deliver {{ $value }} alerts.
           description: >-
-            `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld dead-letters list` says why their
-            receiver refuses them. Repair it; they are sent again by themselves.
+            Run `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld dead-letters list` to see why
+            the deliveries failed. Once you have repaired the receiver, the alerts are sent again automatically.
 
       - alert: OperatorFailing
         expr: >-
@@ -177,10 +194,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The operator in namespace {{ $labels.namespace }} cannot do its work.
+          summary: The operator in namespace {{ $labels.namespace }} is failing to reconcile or watch Worlds.
           description: >-
-            Read `kubectl logs -n {{ $labels.namespace }} {{ $labels.pod }}`. Worlds go on running, but changes of them
-            wait.
+            Check `kubectl logs -n {{ $labels.namespace }} {{ $labels.pod }}`. Worlds keep running, but changes to them
+            are delayed.
 
       - alert: OperatorNamespaceUnavailable
         expr: max by (namespace, watched_namespace) (agentworld_operator_namespace_unavailable) == 1
@@ -189,9 +206,9 @@ groups:
         annotations:
           summary: The operator cannot manage the Worlds in namespace {{ $labels.watched_namespace }}.
           description: >-
-            If the namespace was deleted, remove it from the chart's watchNamespaces. Otherwise read the operator's log:
-            raise a quota that refuses its Lease, or run `helm upgrade` to restore its Role and RoleBinding there. Other
-            namespaces are not affected.
+            If the namespace was deleted, remove it from the chart's watchNamespaces. Otherwise, check the operator's
+            log. If a quota rejects the operator's Lease, increase the quota. If its Role or RoleBinding is missing, run
+            `helm upgrade` to restore them. Other namespaces are not affected.
 
       - alert: OperatorGone
         expr: >-
@@ -200,7 +217,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The operator in namespace {{ $labels.namespace }} has no metrics any more.
+          summary: The operator in namespace {{ $labels.namespace }} has stopped reporting metrics.
           description: >-
-            Run `kubectl get pods,events -n {{ $labels.namespace }}`. Worlds go on running, but nobody repairs or changes
-            them.
+            Run `kubectl get pods,events -n {{ $labels.namespace }}`. Worlds keep running, but they are not repaired or
+            updated while the operator is down.

@@ -78,5 +78,5 @@ class RestoreHandoff:
                 renewal=read_draft(entries[_RENEWAL], file=_RENEWAL) if _RENEWAL in entries else None,
             )
         except (KeyError, ValueError) as error:
-            remedy = "apply what `agentworld restore --manifests` prints"
-            raise InvalidField("is no restored world", field="data", remedy=remedy) from error
+            remedy = "apply the output of `agentworld restore --manifests`"
+            raise InvalidField("does not contain a restored world", field="data", remedy=remedy) from error

@@ -151,14 +151,14 @@ class KeyBackup:
         try:
             document = json.loads(data)
             if document["format"] != FORMAT:
-                raise NewerFormat("the copy of the keys", document["format"], known=FORMAT, field="keys")
+                raise NewerFormat("the key backup", document["format"], known=FORMAT, field="keys")
             return KeyBackup(
                 manifests=tuple(document["manifests"]),
                 keys={name: _parse_key(item) for name, item in document["keys"].items()},
                 identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
             )
         except (ValueError, LookupError, TypeError, AttributeError) as error:
-            raise InvalidField("is no copy of the keys of a world", field="keys") from error
+            raise InvalidField("is not a valid key backup", field="keys") from error
 
 
 def _canonical_json(document: Mapping[str, Any]) -> bytes:
@@ -190,7 +190,7 @@ def strip_to_manifest(stored: Mapping[str, Any]) -> dict[str, Any]:
 
 # Encryption uses age, so that users can decrypt a backup without this software.
 
-_IDENTITY_REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipients"
+_IDENTITY_REMEDY = "specify the identity file that `age-keygen` created for one of spec.backup.recipients"
 
 
 def seal(
@@ -264,12 +264,12 @@ def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
     try:
         keys = [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except age.IdentityError:
-        raise InvalidField("holds no private key of age", field="--identity", remedy=_IDENTITY_REMEDY) from None
+        raise InvalidField("does not contain an age private key", field="--identity", remedy=_IDENTITY_REMEDY) from None
     try:
         content = age.decrypt(sealed, keys)
     except age.DecryptError:
         raise InvalidField(
-            "does not open the keys of this world", field="--identity", remedy=_IDENTITY_REMEDY
+            "cannot decrypt the key backup of this world", field="--identity", remedy=_IDENTITY_REMEDY
         ) from None
     backup, document = KeyBackup.decode(content), json.loads(content)
     try:
@@ -298,6 +298,6 @@ def _import_age() -> Any:
     try:
         import pyrage
     except ImportError as error:
-        message = "the library that encrypts the keys of a world, and opens them, is not installed"
+        message = "the library that encrypts and decrypts key backups is not installed"
         raise NotAvailable(message, field="spec.backup.recipients", remedy=f"{pip_install()} pyrage") from error
     return pyrage

@@ -66,16 +66,22 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     tip = await source.tip()
     if tip is None:
         remedy = (
-            "wait until storage.bucketComplete is true in the status of the world; older nodes list no blocks there"
+            "wait until storage.bucketComplete is true in the World's status. Nodes of older releases do not list"
+            " their blocks in the bucket"
         )
-        raise NotFound("no block of this world is listed in the bucket yet", field="bucket", remedy=remedy)
+        raise NotFound("the bucket does not list any blocks of this world yet", field="bucket", remedy=remedy)
     if height is not None and height > tip.height:
-        raise NotAvailable(f"the newest block there is {tip.height}", field="--height", value=height)
+        raise NotAvailable(f"the newest block in the bucket is at height {tip.height}", field="--height", value=height)
     last = await source.block(tip.height if height is None else height)
     directories, ignored = await _read_directories(source)
     epoch = last.block.directory_epoch
     if not 1 <= epoch <= len(directories):
-        raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
+        raise NotFound(
+            "the bucket has no valid membership directory for this epoch",
+            field="epoch",
+            value=epoch,
+            remedy="; ".join(ignored) or None,
+        )
     # Verify the block's signatures. Otherwise the holder of a retired governance key could forge a block that names an
     # epoch in which that key was valid, and then sign key backups and revocations with it.
     check_standalone(last, directories[epoch - 1])
@@ -101,8 +107,8 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
 
 
 _UNSIGNED_WARNING = (
-    "no copy of the keys there is signed by enough governance keys, so only keys and members that the signed directory"
-    " names come from it. What else the manifests of the world said has to be given again"
+    "no key backup in the bucket is signed by enough governance keys, so only the keys and members listed in the"
+    " signed membership directory are restored. You must supply all other settings of the world's manifests again"
 )
 
 
@@ -114,7 +120,7 @@ async def _read_directories(source: BucketSource) -> tuple[list[Directory], tupl
         try:
             check_next_directory(chain[-1], directory)
         except AgentWorldError as error:
-            warnings.append(f"a directory of epoch {directory.epoch} is ignored: {error}")
+            warnings.append(f"ignoring a membership directory of epoch {directory.epoch}: {error}")
         else:
             chain.append(directory)
     return chain, tuple(warnings)
@@ -133,7 +139,10 @@ async def _read_revocations(
             unverified_key_ids.append(statement.key_id)
     if not unverified_key_ids:
         return tuple(verified), ()
-    warning = f"revocations that governance has not signed are ignored, of the keys {listing(unverified_key_ids)}"
+    warning = (
+        "ignoring the revocations of these keys, because they lack valid governance signatures:"
+        f" {listing(unverified_key_ids)}"
+    )
     return tuple(verified), (warning,)
 
 
@@ -156,8 +165,8 @@ async def _read_key_backups(
     """
     encrypted = await source.sealed_keys()
     if not encrypted:
-        remedy = "name the folder `keys` of a copy of the world with --keys"
-        raise NotFound("the bucket has no keys of this world", field="--identity", remedy=remedy)
+        remedy = "use --keys to specify the `keys` directory from a copy of the world"
+        raise NotFound("the bucket contains no key backup of this world", field="--identity", remedy=remedy)
     decrypted, first_error = list[DecryptedBackup](), None
     for data in encrypted:
         try:
@@ -198,16 +207,22 @@ def check_voters(directory: Directory, key_ids: Collection[str], party: str = ""
     """
     party_key_ids = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
     if (party or party_key_ids) and not any(key_id in key_ids for key_id in party_key_ids):
-        owner = f"a party {party}" if party else "this party"
-        message = f"the governance key of {owner} is not there"
-        remedy = "open the keys in the bucket with --identity FILE; where they are lost, join anew with another card"
+        owner = f"party {party}" if party else "this party"
+        message = f"the governance key of {owner} is missing"
+        remedy = (
+            "decrypt the key backup in the bucket with --identity FILE. If the keys are lost, join the world again"
+            " with a new card"
+        )
         raise InvalidField(message, field="keys", remedy=remedy)
     if missing := missing_voters(directory, key_ids):
         raise InvalidField(
-            f"the keys of {', '.join(missing)} are not there, and without them no block can be decided",
+            f"the keys of {', '.join(missing)} are missing, and no block can be committed without them",
             field="keys",
-            remedy="open those in the bucket with --identity FILE, or name the folder `keys` of a copy with --keys;"
-            " where they are lost for good, --new-keys makes others, which the holders of the governance keys sign",
+            remedy=(
+                "decrypt the key backup in the bucket with --identity FILE, or use --keys to specify the `keys`"
+                " directory from a copy of the world. If the keys are permanently lost, --new-keys generates new keys,"
+                " which the holders of the governance keys must approve by signing"
+            ),
         )
 
 

@@ -130,17 +130,17 @@ def describe_failure(canary: Object) -> str:
     for container in status.get("containerStatuses") or []:
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
-            return f"its image {image} cannot be pulled"
+            return f"the image {image} cannot be pulled"
         if waiting.get("reason", "ContainerCreating") not in ("ContainerCreating", "PodInitializing"):
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
         terminated = (container.get("state") or {}).get("terminated") or {}
         if status.get("phase") == "Failed":
             output = " ".join(str(terminated.get("message") or "").split())[-300:]
-            failure = f"its image {image} does not run a node (exit code {terminated.get('exitCode')})"
+            failure = f"the image {image} failed to run a node (exit code {terminated.get('exitCode')})"
             return f"{failure}: {output}" if output else failure
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
-            return f"no machine takes it: {str(condition.get('message'))[:300].rstrip('. ')}"
+            return f"the pod cannot be scheduled: {str(condition.get('message'))[:300].rstrip('. ')}"
     if status.get("phase") == "Failed":
-        return str(status.get("message") or status.get("reason") or "it failed")
+        return str(status.get("message") or status.get("reason") or "the pod failed")
     return ""

@@ -45,8 +45,10 @@ def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list
     if world.spec.paused or world.spec.hibernated:
         return []
     messages = [
-        f"Service {name} has no address from a load balancer (`kubectl -n {world.metadata.namespace} describe service"
-        f" {name}` shows why; use another Service type if the cluster has no load balancers)"
+        (
+            f"Service {name} has no load balancer address (run `kubectl -n {world.metadata.namespace} describe service"
+            f" {name}` for details; use another Service type if the cluster has no load balancers)"
+        )
         for name in facts.cluster.pending_load_balancers
     ]
     # No follower becomes ready without a quorum, and a rollout has its own deadline.
@@ -64,7 +66,9 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yield the findings that are specific to Kubernetes. No message may advise deleting an existing object."""
     if facts.module_errors and not facts.genesis_hash:
         errors = "; ".join(str(problem) for problem in facts.module_errors)
-        yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{errors}. It is looked at again every few seconds")
+        yield false(
+            reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{errors}. The operator checks again every few seconds"
+        )
     if facts.blocker and facts.blocker[0] == reasons.STARTING:
         yield false(reasons.INITIALIZED, *facts.blocker)
     if facts.next_step:
@@ -82,17 +86,23 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     if facts.ignored_restore:
         yield reasons.FORMER_WORLD, facts.ignored_restore
     if facts.cluster.foreign:
-        summary = f"the World needs names that other objects have: {listing(facts.cluster.foreign)}"
+        summary = f"objects that do not belong to this World use names that it needs: {listing(facts.cluster.foreign)}"
         yield (
             reasons.FOREIGN_OBJECT,
-            f"{summary}. They are left as they are; rename them, or give the World another name",
+            f"{summary}. The operator does not modify these objects. Rename them, or give the World another name",
         )
     for pods in (facts.cluster.validators, facts.cluster.gateways, facts.cluster.observers):
         # Report one example for each reason, because pods from the same template usually fail in the same way.
         yield from {pod.reason: pod.message for pod in reversed([*pods.values()]) if pod.reason}.items()
     if facts.cluster.refused:
-        summary = f"refused by the API server: {'; '.join(facts.cluster.refused)}"
-        yield reasons.OBJECTS_REFUSED, f"{summary}. Change that in the World, or what forbids it; it is tried again"
+        summary = f"the API server rejected {'; '.join(facts.cluster.refused)}"
+        yield (
+            reasons.OBJECTS_REFUSED,
+            (
+                f"{summary}. Correct the World's spec, or change the policy or quota that rejects it. The operator"
+                " retries automatically"
+            ),
+        )
     for reason in (reasons.VOLUME_STUCK, reasons.VOLUME_NEARLY_FULL):
         if messages := [
             message for volume_reason, message in facts.volume_problems.values() if volume_reason == reason
@@ -117,10 +127,10 @@ def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
     if step is None:
         return
     if step.held:
-        summary = f"an older image or template runs in {names}: {step.wait_reason}"
+        summary = f"a rolling update is pending for {names} (outdated image or pod template): {step.wait_reason}"
         yield false(reasons.PROGRESSING, reasons.ROLLOUT_PENDING, summary)
     else:
-        summary = f"being replaced: {step.replace}" if step.replace else step.wait_reason
+        summary = f"replacing {step.replace}" if step.replace else step.wait_reason
         remaining = [name for name in facts.outdated if name != step.replace]
-        suffix = f". Left: {listing(remaining)}" if remaining else ""
+        suffix = f". Remaining: {listing(remaining)}" if remaining else ""
         yield true(reasons.PROGRESSING, reasons.ROLLING, f"{summary}{suffix}")

@@ -25,7 +25,7 @@ from agentworld_operator.resources.status import milliseconds_of
 LEASE_ABANDONED_MS = 300_000
 """A Lease that has not been renewed for this long is abandoned. The margin is far larger than any clock skew."""
 
-WORLD_WAITS = "the World waits, and its conditions say for what; whatever runs is left alone"
+WORLD_WAITS = "the World is blocked; see its conditions for the cause. Running pods are left unchanged"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,8 +76,9 @@ class WorldFacts(ObservedWorld):
             return summary
         is_incomplete = self.bucket_height < self.reached
         message = (
-            f"the blocks after {self.bucket_height} are on the volumes of the validators alone: before you give those"
-            " up, set spec.hibernated to false until storage.bucketHeight says that the bucket has them"
+            f"the blocks after height {self.bucket_height} are not backed up, and exist only on the validators'"
+            " volumes. Before you give up these volumes, set spec.hibernated to false until storage.bucketHeight shows"
+            " that the bucket has the blocks"
         )
         problem = message if is_incomplete else ""
         return dataclasses.replace(
@@ -103,8 +104,8 @@ class WorldFacts(ObservedWorld):
     def describe_silent(self, node: NodePlan) -> str:
         if node.name in self.startups:
             return super().describe_silent(node)
-        machine = self.pod(node.name).kube_node or "a machine"
-        return f"{node.name} (does not answer, on {machine})" if self.is_silent(node) else node.name
+        machine = self.pod(node.name).kube_node or "an unknown Kubernetes node"
+        return f"{node.name} (not responding, on {machine})" if self.is_silent(node) else node.name
 
     def explain_silence(self, name: str) -> str:
         pod = {**self.cluster.validators, **self.cluster.followers}.get(name)
@@ -129,15 +130,15 @@ class WorldFacts(ObservedWorld):
         return (
             f"kubectl -n {world.namespace} get {config_map} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
             # Pass the patch on stdin. An argument is limited to 128 KiB, and a genesis with modules is larger.
-            f""" {super().how_to_sign(draft)}; then put it back: printf '{{"binaryData":{{"{file}":"%s"}}}}'"""
+            f""" {super().how_to_sign(draft)}; then upload the file: printf '{{"binaryData":{{"{file}":"%s"}}}}'"""
             f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {config_map} --type merge'
             " --patch-file /dev/stdin"
         )
 
     def how_to_restore(self) -> str:
         return (
-            "restore a volume of one validator from a backup; the other nodes take the blocks from there."
-            ' docs/operations/managing-worlds.md, "All volumes are lost", says how, and how to begin a new world'
+            "restore the volume of one validator from a backup, and the other nodes fetch the blocks from it. See"
+            " docs/operations/disaster-recovery.md for the steps, and for how to start a new world instead"
         )
 
     def how_to_continue(self, height: int) -> str:
@@ -169,18 +170,20 @@ class WorldFacts(ObservedWorld):
         name = names.sequencer_lease(self.topology.world.name)
         if holder and holder != last_holder and holder not in known_ids:
             return reasons.UNKNOWN_WRITER, (
-                f"Lease {name} names {holder}, which is no validator of this world: it was edited by hand. A validator"
-                " takes it once it has expired; until then no block is made, and nothing is lost"
+                f"Lease {name} was edited manually: its holder {holder} is not a validator of this world. A"
+                " validator acquires the Lease after it expires. Until then no blocks are committed, but no data"
+                " is lost"
             )
         if 0 < term < last_term:
             return reasons.LEASE_EDITED, (
-                f"Lease {name} says term {term} after it was in term {last_term}: it was edited by hand. Nodes ignore"
-                " a lower term; a validator takes the lease in a term above all that were used"
+                f"Lease {name} was edited manually: its term was lowered from {last_term} to {term}. Nodes ignore"
+                " a lower term, and a validator acquires the Lease with a term higher than all previous terms"
             )
         if self._is_lease_abandoned(self.directory):
             return reasons.NO_WRITER, (
-                f"enough validators can vote, but none of them renews Lease {name}, so no block can be made. Do they"
-                " reach the API server? Check networkPolicy.apiServerPorts of the chart, and their logs"
+                f"enough validators can vote, but none of them is renewing Lease {name}, so there is no leader and"
+                " no blocks can be committed. Check that the validators can reach the API server: see their logs"
+                " and the Helm value networkPolicy.apiServerPorts"
             )
         return None
 

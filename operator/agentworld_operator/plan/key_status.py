@@ -151,18 +151,27 @@ def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | 
         return false(
             kind,
             reasons.NOT_IN_USE,
-            "nothing signs with this key: name it in governance.keys of the World, or make the Validator that it names",
+            "this key is not in use. List it in governance.keys of the World, or create the Validator that it refers"
+            " to",
         )
     if active is None:
         blocked = _why_blocked(facts)
-        return false(kind, reasons.STARTING, f"the key waits: {blocked[1]}" if blocked else "the key is being made")
+        return false(
+            kind,
+            reasons.STARTING,
+            f"the key cannot be created yet: {blocked[1]}" if blocked else "the key is being created",
+        )
     if active.entry.key_id in facts.membership.statements:
-        return false(kind, reasons.KEY_REVOKED, f"key {active.entry.key_id} is revoked and being replaced")
+        return false(kind, reasons.KEY_REVOKED, f"key {active.entry.key_id} is revoked and is being replaced")
     if facts.genesis is not None and (cause := _why_unobserved(facts)):
-        return unknown(kind, cause[0], f"the key exists, but no node confirms that it is trusted: {cause[1]}")
+        return unknown(kind, cause[0], f"the key exists, but no node has confirmed that it is trusted: {cause[1]}")
     node = node_of_key(facts.topology, key.name)
     if node is not None and not node.votes:
-        return true(kind, reasons.SERVING, f"Validator {node.name} does not vote, so no directory lists this key")
+        return true(
+            kind,
+            reasons.SERVING,
+            f"Validator {node.name} does not vote, so the membership directory does not list this key",
+        )
     return true(kind)
 
 
@@ -171,12 +180,12 @@ def _why_unobserved(facts: WorldFacts) -> tuple[str, str] | None:
     if facts.membership.in_force is not None:
         return None
     if facts.topology.world.spec.hibernated:
-        return reasons.HIBERNATED, "spec.hibernated of the World is true"
+        return reasons.HIBERNATED, "the World is hibernated (spec.hibernated is true)"
     if facts.genesis is None:
         return reasons.WAITING_FOR_GENESIS, "the World has no genesis yet; see its conditions"
     if facts.directory is None:
-        return reasons.NODES_UNREACHABLE, "no node answers; see the status of the Validators"
-    return reasons.SYNCING, "no node has caught up; see the status of the Validators"
+        return reasons.NODES_UNREACHABLE, "no node is responding; see the status of the Validators"
+    return reasons.SYNCING, "no node is in sync; see the status of the Validators"
 
 
 def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
@@ -184,7 +193,7 @@ def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
     if facts.blocker:
         return facts.blocker[0], WORLD_WAITS
     if facts.topology.world.spec.paused:
-        return reasons.PAUSED, "spec.paused of the World is true"
+        return reasons.PAUSED, "the World is paused (spec.paused is true)"
     if facts.topology.problems:
         return reasons.INVALID_SPEC, "the World's manifests are invalid; see its conditions"
     return _why_unobserved(facts)
@@ -211,12 +220,16 @@ def _rotating_condition(
     if blocked := _why_blocked(facts):
         reason, cause = blocked
         if _is_rotation_requested(facts, key, generations) or not is_idle(step):
-            return true(kind, reason, f"the rotation waits: {cause}")
+            return true(kind, reason, f"the rotation is blocked: {cause}")
         if rotation is None and len(generations.usable) > 1:
             # A finished rotation has destroyed the old private key, so a second one means that it may be unfinished.
             return unknown(kind, reason, f"the old key may still be trusted: {cause}")
     elif rotation is None and _is_rotation_requested(facts, key, generations):
-        return true(kind, reasons.INVALID_KEY, "the rotation waits: a key is lost; see Degraded of the World")
+        return true(
+            kind,
+            reasons.INVALID_KEY,
+            "the rotation is blocked because a key is lost; see the Degraded condition of the World",
+        )
     return _describe_step(facts, key, step)
 
 
@@ -225,12 +238,12 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
     kind = reasons.ROTATING
     if isinstance(step, MakeKey):
         if f"MembershipKey {key.name}" in facts.wrong_keys:
-            return false(kind, reasons.INVALID_KEY, "no key can be made: see Ready")
-        return true(kind, "MakeKey", f"generation {step.generation} is being made")
+            return false(kind, reasons.INVALID_KEY, "the new key cannot be created; see the Ready condition")
+        return true(kind, reasons.MAKE_KEY, f"creating the key for generation {step.generation}")
     if isinstance(step, DirectoryChanges):
-        return true(kind, "PublishDirectory", f"the next list of members is to {step.reason}")
+        return true(kind, reasons.PUBLISH_DIRECTORY, f"publishing a new membership directory: {step.reason}")
     if isinstance(step, SwitchSigning):
-        return true(kind, "SwitchSigning", f"key {step.key_id} begins to sign")
+        return true(kind, reasons.SWITCH_SIGNING, f"switching to key {step.key_id} for signing")
     if isinstance(step, Wait) and step.reason != "NotAMember":
         return true(kind, step.reason, step.message(until=timestamp(step.until_ms or 0)))
     return false(kind)
@@ -252,18 +265,24 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
         return false(kind, reasons.REVOCATION_REFUSED, "; ".join(refused))
     waiting = [key_id for key_id in requested if key_id in plan.replace_first]
     if waiting:
-        return false(kind, reasons.REPLACED_FIRST, "a new key comes first: without it the world would have no quorum")
+        return false(
+            kind,
+            reasons.REPLACED_FIRST,
+            "the key is being replaced before it is revoked, because the world would otherwise lose its quorum",
+        )
     known = [key_id for key_id in requested if key_id not in unknown_ids]
     if unsigned := [key_id for key_id in known if key_id not in facts.membership.statements]:
         blocked = _why_blocked(facts)
         cause = f"; {blocked[1]}" if blocked else ""
-        return false(kind, reasons.NODES_PENDING, f"to be signed: {listing(unsigned)}{cause}")
+        return false(
+            kind, reasons.NODES_PENDING, f"waiting for the revocation to be signed: {listing(unsigned)}{cause}"
+        )
     if pending := list(dict.fromkeys(name for key_id in known for name in facts.unconfirmed(key_id))):
-        return false(kind, reasons.NODES_PENDING, f"not confirmed by {listing(pending)}")
+        return false(kind, reasons.NODES_PENDING, f"the revocation has not been confirmed by {listing(pending)}")
     if unknown_ids:
         return false(kind, reasons.UNKNOWN_KEY, f"{describe_unknown_keys(unknown_ids)}. You may remove these entries")
     if known and not facts.listeners:
-        return unknown(kind, reasons.SUSPENDED, "all nodes are stopped, so none can confirm the revocations")
+        return unknown(kind, reasons.SUSPENDED, "all nodes are stopped, so the revocations cannot be confirmed")
     return true(kind)
 
 
@@ -313,13 +332,13 @@ def _degraded_condition(
         reason, summary = _OVERDUE[overdue.type]
         sentences = [f"{summary} in {STALLED_MS // 60_000} minutes: {overdue.message}"]
         if refusal := facts.find_refusal(key.name):
-            sentences.append(f"The API server refuses {refusal}")
+            sentences.append(f"The API server rejected {refusal}")
         if facts.unsigned:
-            sentences.append("Documents wait for signatures; see the World's conditions")
+            sentences.append("Governance documents are waiting for signatures; see the World's conditions")
         return true(kind, reason, ". ".join(sentences))
     newest, reference = generations.newest, key.spec.secret_ref
     is_unused = newest is not None and referenced_key_id not in ("", newest.entry.key_id)
     if reference is not None and is_unused and not _is_rotation_requested(facts, key, generations):
-        message = f"Secret {reference.name} now holds key {referenced_key_id}, which is not used"
-        return true(kind, reasons.SECRET_CHANGED, f"{message}: raise spec.generation to rotate to it")
+        message = f"Secret {reference.name} now contains key {referenced_key_id}, which is not in use"
+        return true(kind, reasons.SECRET_CHANGED, f"{message}. Increment spec.generation to rotate to this key")
     return false(kind)

@@ -93,7 +93,9 @@ def read_private_key(secret: Mapping[str, object], entry: str, *, where: str) ->
     data = data_of(secret)
     if entry not in data:
         raise InvalidField(
-            f"has no entry {entry}", field=where, remedy=f"put an Ed25519 private key (PKCS#8 PEM) under {entry}"
+            f"has no entry {entry}",
+            field=where,
+            remedy=f"store an Ed25519 private key (PKCS#8 PEM) in the entry {entry}",
         )
     return Ed25519Signer.from_pem(data[entry], field=f"{where}, entry {entry}")
 
@@ -116,10 +118,12 @@ def _read_generation(key: str, secret: Object) -> StoredKey:
     number = name_of(secret).removeprefix(f"{key}-g")
     if not number.isdecimal():
         raise InvalidField(
-            "is not named after a generation",
+            "does not have a generation number in its name",
             field=where,
-            remedy=f"make a Secret {key}-gN with the same data, N being its generation, and take the label"
-            f" {KEY_LABEL} off this one",
+            remedy=(
+                f"create a Secret {key}-gN with the same data, where N is the key's generation, and remove the label"
+                f" {KEY_LABEL} from this Secret"
+            ),
         )
     data = data_of(secret)
     signer: Ed25519Signer | None = None
@@ -131,10 +135,10 @@ def _read_generation(key: str, secret: Object) -> StoredKey:
     stated_key_id = data.get("key-id", b"").decode(errors="replace").strip()
     if stated_key_id != key_id_of(public_key):
         raise InvalidField(
-            "does not hold the key that its key-id names",
+            "contains a key that does not match its key-id entry",
             field=where,
             value=stated_key_id,
-            remedy="restore the Secret, or raise spec.generation of the MembershipKey",
+            remedy="restore the Secret, or increment spec.generation of the MembershipKey",
         )
     spec_generation = annotation(secret, SPEC_GENERATION)
     return StoredKey(
@@ -153,9 +157,9 @@ def _read_public_key(data: Mapping[str, bytes], where: str) -> bytes:
         public_key = b""
     if len(public_key) != 32:
         raise InvalidField(
-            "holds neither a private nor a public key",
+            "contains neither a private key nor a public key",
             field=where,
-            remedy="restore the Secret, or raise spec.generation of the MembershipKey",
+            remedy="restore the Secret, or increment spec.generation of the MembershipKey",
         )
     return public_key
 

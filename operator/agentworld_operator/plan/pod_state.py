@@ -187,15 +187,15 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node
         if waiting.get("reason") in PULL_FAILURES:
             # Do not quote the kubelet's message, because it changes with every attempt.
             return reasons.IMAGE_PULL_FAILED, (
-                f"pod {name_of(pod)} cannot pull {container.get('image') or 'its image'}; kubectl describe pod"
-                f" {name_of(pod)} shows why. If it is the right one, look at the registry and at spec.image.pullSecrets"
-                " of the World, or load it onto the nodes; if not, correct spec.image of the World or node.image of the"
-                " chart"
+                f"pod {name_of(pod)} cannot pull {container.get('image') or 'its image'}. Run `kubectl describe"
+                f" pod {name_of(pod)}` for details. If the image name is correct, check the registry and"
+                " spec.image.pullSecrets of the World, or load the image onto the Kubernetes nodes. Otherwise,"
+                " correct spec.image of the World or the Helm value node.image"
             )
         if waiting.get("reason") in _CRASHES or _is_between_crashes(container):
             return (
                 reasons.NODE_CRASHING,
-                f"pod {name_of(pod)} does not stay up{_describe_crash(container, pod, template)}",
+                f"pod {name_of(pod)} keeps crashing{_describe_crash(container, pod, template)}",
             )
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
@@ -228,12 +228,12 @@ def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) ->
         # This is an ordinary log line instead of the node's final error, and its timestamp differs in every run.
         last_line = ""
     if last_termination.get("reason") == "OOMKilled" or "OOM-killed" in last_line:
-        return f": it needs more memory than resources.limits.memory allows. Raise that in {template}"
+        return f": it needs more memory than resources.limits.memory allows. Increase the limit in {template}"
     if not last_line and waiting.get("reason") != "CrashLoopBackOff":
         last_line = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay
     detail = f": {last_line[-300:]}" if last_line else ""
     cause = f"exit code {last_termination['exitCode']}" if "exitCode" in last_termination else waiting.get("reason")
-    return f" ({cause}){detail}. See kubectl logs {name_of(pod)} --previous"
+    return f" ({cause}){detail}. See `kubectl logs {name_of(pod)} --previous`"
 
 
 def is_volume_unreachable(scheduler_message: str) -> bool:
@@ -267,13 +267,17 @@ def _describe_unschedulable(pod: Object, condition: Mapping[str, Any], template:
     scheduler_message = str(condition.get("message"))
     cause = scheduler_message[:300].rstrip(". ")
     if claim_of(pod) and _VOLUME_GONE.search(scheduler_message):
-        return f"the volume of pod {name_of(pod)} is gone, only its claim is here: {cause}"
+        return f"the PersistentVolume of pod {name_of(pod)} no longer exists, although its claim does: {cause}"
     if claim_of(pod) and _VOLUME_ELSEWHERE.search(scheduler_message):
         return (
-            f"the volume of pod {name_of(pod)} is on a machine that does not take it: {cause}. Bring that machine back"
-            f" (after a drain: `kubectl uncordon {volume_node or 'NODE'}`), or allow it in {template}"
+            f"the volume of pod {name_of(pod)} is on a Kubernetes node where the pod cannot be scheduled: {cause}."
+            f" Make that node available again (after a drain, run `kubectl uncordon {volume_node or 'NODE'}`), or"
+            f" allow the node in {template}"
         )
     fields = "resources, nodeSelector, affinity or tolerations"
     if "persistentvolume" in scheduler_message.lower() or "storageclass" in scheduler_message.lower():
         fields = f"storage, {fields}"
-    return f"pod {name_of(pod)} finds no place: {cause}. Add what is missing, or change {fields} in {template}"
+    return (
+        f"pod {name_of(pod)} cannot be scheduled: {cause}. Add the missing resources to the cluster, or change"
+        f" {fields} in {template}"
+    )

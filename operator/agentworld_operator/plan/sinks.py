@@ -65,8 +65,8 @@ def plan_sinks(
         if value:
             data[entry.file_name] = value
         elif entry in spec.secrets:
-            problem = f"there is no Secret {entry.name}" if secret is None else f"Secret {entry.name} is incomplete"
-            missing.append(f"{problem}: a sink of alerts needs its entry {entry.key}")
+            problem = f"Secret {entry.name} does not exist" if secret is None else f"Secret {entry.name} is incomplete"
+            missing.append(f"{problem}: an alert sink needs its entry {entry.key}")
     for url in _urls(world, restored):
         host, port = _host_and_port(url)
         rule = _egress_rule(host, port, _service_of(host, namespace), referenced)

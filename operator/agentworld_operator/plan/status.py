@@ -93,7 +93,7 @@ def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) ->
         changed = [false(reasons.READY, reason, message), true(reasons.DEGRADED, reason, message), *unobserved]
         status = {**_with_conditions(stored, changed, now_ms=now_ms), "phase": "Invalid"}
     else:
-        unchecked = "not checked until the spec is valid; see Ready"
+        unchecked = "not checked until the spec is valid; see the Ready condition"
         status = outdated_status(
             stored, reason, unchecked, known=[false(reasons.READY, reason, message)], now_ms=now_ms
         )
@@ -128,7 +128,7 @@ def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any
 
     Its only condition is Ready, with the reason WorldMissing. It has no phase, because no node is polled any more.
     """
-    message = f"there is no World {world} in this namespace: make it, or delete this {member['kind']}"
+    message = f"World {world} does not exist in this namespace. Create it, or delete this {member['kind']}"
     ready = false(reasons.READY, reasons.WORLD_MISSING, message)
     preserved = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
     return {**preserved, **base_status(member, [ready], now_ms=now_ms)}
@@ -342,7 +342,10 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
 
 # Validator status
 
-_UNRESPONSIVE_ADVICE = "is that machine up and reached, does the process run? When they are, it comes back by itself"
+_UNRESPONSIVE_ADVICE = (
+    "Check that the Kubernetes node is up and reachable, and that the process is running. The validator then recovers"
+    " automatically"
+)
 _FAILED_REASONS = (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
 
 
@@ -421,10 +424,10 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     if is_waiting and facts.now_ms >= pod.since_ms + STALLED_MS:
         state, namespace = "Pending" if pod.exists else "Terminating", facts.topology.world.metadata.namespace
         message = f"pod {pod.name} has been {state} for more than {STALLED_MS // 60_000} minutes"
-        remedy = f"`kubectl -n {namespace} describe pod {pod.name}` shows why"
+        remedy = f"run `kubectl -n {namespace} describe pod {pod.name}` for details"
         return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
     if facts.is_silent(node):
-        return unknown(kind, reasons.NODES_UNREACHABLE, "the node does not answer; see Ready")
+        return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding; see the Ready condition")
     return false(kind)
 
 
@@ -436,7 +439,7 @@ def _sync_blocker(status: NodeStatus) -> str:
     if status.sync_reason.startswith(VOTE_RECORD_LOST):
         return status.sync_reason
     if status.sync_state == SYNCING and status.sync_reason:
-        return f"it does not catch up yet: {status.sync_reason}"
+        return f"the validator is not catching up yet: {status.sync_reason}"
     return ""
 
 
@@ -456,41 +459,51 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
     lacks_quorum = node.node_id in facts.available
-    lagging = "it waits for a quorum of the validators" if lacks_quorum else "it is behind the head and catches up"
+    lagging = "the validator is waiting for a quorum" if lacks_quorum else "the validator is behind and is catching up"
     by_phase = {
-        "Draining": (reasons.LEAVING, "it leaves the list of members, then its pod goes"),
-        "Suspended": (reasons.SUSPENDED, "its pod is stopped on purpose and its data kept; it remains a member"),
-        "Syncing": (reasons.SYNCING, "it catches up; it votes once it has"),
+        "Draining": (
+            reasons.LEAVING,
+            "the validator is leaving the membership directory, after which its pod is deleted",
+        ),
+        "Suspended": (
+            reasons.SUSPENDED,
+            "the validator is suspended. Its pod is stopped, but it keeps its data and remains a member",
+        ),
+        "Syncing": (reasons.SYNCING, "the validator is catching up, and will vote when it is in sync"),
         "Lagging": (reasons.SYNCING, lagging),
-        "Voting": (reasons.STARTING, "it votes, but its pod does not report ready yet"),
-        "Serving": (reasons.STARTING, "it has all blocks, but its pod does not report ready yet"),
+        "Voting": (reasons.STARTING, "the validator is voting, but its pod is not ready yet"),
+        "Serving": (reasons.STARTING, "the validator has all blocks, but its pod is not ready yet"),
     }
     startup = facts.startups.get(node.name)
-    starting = f"its node is starting: {startup}" if startup else "its pod is starting"
+    starting = f"the node is starting: {startup}" if startup else "the pod is starting"
     reason, message = by_phase.get(phase, (reasons.STARTING, starting))
     status = facts.statuses.get(node.name)
     if reason == reasons.SYNCING and status is not None:
         message = _sync_blocker(status) or message
     if phase == "Pending" and not pod.exists and facts.topology.world.spec.paused:
-        reason, message = reasons.PAUSED, "its pod is gone, and none is made while spec.paused of the World is true"
+        reason, message = (
+            reasons.PAUSED,
+            "the pod does not exist, and is not recreated while the World is paused (spec.paused is true)",
+        )
     elif phase == "Pending" and not pod.exists and pod.kube_node:
-        message = f"its pod ends on {pod.kube_node}; the next one is made when it is gone"
+        message = f"the pod is terminating on {pod.kube_node}, and will be recreated when it has terminated"
     if pod.reason:
         reason, message = pod.reason, pod.message
     elif phase == "Starting" and facts.is_silent(node):
         reason = reasons.NODES_UNREACHABLE
         message = (
-            f"pod {node.name} was started on {pod.kube_node or 'a machine'} and does not answer: {_UNRESPONSIVE_ADVICE}"
+            f"pod {node.name} was started on {pod.kube_node or 'an unknown Kubernetes node'}, but is not responding."
+            f" {_UNRESPONSIVE_ADVICE}"
         )
     elif phase == "Starting" and facts.is_member(node) and node.name in facts.statuses:
-        message = "it is in sync, but has no key that the others trust yet"
+        message = "the validator is in sync, but the other validators do not trust any of its keys yet"
     return false(kind, reason, message)
 
 
 def _in_sync_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     kind, status = reasons.IN_SYNC, facts.statuses.get(node.name)
     if status is None:
-        return unknown(kind, reasons.NODES_UNREACHABLE, "the node does not answer")
+        return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding")
     if status.in_sync:
         return true(kind)
     return false(kind, reasons.SYNCING, f"{status.sync_state or 'starting'}")
@@ -500,20 +513,22 @@ def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     """Return the condition Member, which says whether the active membership directory lists the validator."""
     kind = reasons.MEMBER
     if not node.votes:
-        return false(kind, reasons.SERVING, "it has not the role validator: it keeps and serves blocks")
+        return false(
+            kind, reasons.SERVING, "the node does not have the validator role, so it only stores and serves blocks"
+        )
     if facts.directory is None:
-        return unknown(kind, reasons.NODES_UNREACHABLE, "no node answers that knows the members")
+        return unknown(kind, reasons.NODES_UNREACHABLE, "no node that knows the current members is responding")
     if facts.membership.behind and not facts.topology.party:
-        return unknown(kind, reasons.SYNCING, "no node has caught up, so the current members are not known")
+        return unknown(kind, reasons.SYNCING, "no node is in sync, so the current members are unknown")
     if facts.is_member(node):
         if node.leaving:
-            return true(kind, reasons.LEAVING, "it is to leave")
+            return true(kind, reasons.LEAVING, "the validator is about to leave the membership directory")
         return true(kind)
     if node.leaving:
-        return false(kind, reasons.VALIDATOR_LEFT, "it has left")
+        return false(kind, reasons.VALIDATOR_LEFT, "the validator has left the membership directory")
     if facts.topology.party:
-        return false(kind, reasons.JOINING, "it votes once enough parties have signed that it is admitted")
-    return false(kind, reasons.JOINING, "the others take it in once it is in sync")
+        return false(kind, reasons.JOINING, "the validator will vote after enough parties have signed its admission")
+    return false(kind, reasons.JOINING, "the validator will be added to the membership directory when it is in sync")
 
 
 def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
@@ -526,7 +541,7 @@ def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     if generations is None or generations.by_id(active) is None:
         return false(kind, reasons.STARTING, f"MembershipKey {node.key} has no key yet")
     if active in facts.membership.statements:
-        return false(kind, reasons.KEY_REVOKED, f"key {active} is revoked and being replaced")
+        return false(kind, reasons.KEY_REVOKED, f"key {active} is revoked and is being replaced")
     status = facts.statuses.get(node.name)
     if status is not None and status.key_problems:
         return false(kind, reasons.INVALID_KEY, "; ".join(status.key_problems))

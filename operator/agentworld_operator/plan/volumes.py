@@ -38,11 +38,11 @@ def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -
     if pending := describe_pending_resize(claim):
         return Growth(blocker=pending, may_resolve=not _resize_message(claim))
     if not storage.max_size:
-        return Growth(blocker="does not grow automatically: raise storage.size, or set storage.maxSize")
+        return Growth(blocker="is not expanded automatically: increase storage.size, or set storage.maxSize")
     # A provisioner may give more than was requested, and a request below the capacity would change nothing.
     size, limit = max(bytes_of(requested_storage(claim)), _capacity(claim)), bytes_of(storage.max_size)
     if size >= limit:
-        return Growth(blocker=f"has reached storage.maxSize, {storage.max_size}: raise it")
+        return Growth(blocker=f"has reached storage.maxSize ({storage.max_size}): increase this limit")
     larger = size + max(size // 2, GIB)
     if larger >= limit:
         return Growth(request=storage.max_size)
@@ -54,8 +54,10 @@ def describe_pending_resize(claim: Object) -> str:
     """Return why a bound volume is smaller than its claim requests, or an empty string if it is not."""
     if not 0 < _capacity(claim) < bytes_of(requested_storage(claim)):
         return ""
-    cause = _resize_message(claim) or "the storage driver has not resized it; see the events of its claim"
-    return f"has yet to grow to {requested_storage(claim)}: {cause}"
+    cause = (
+        _resize_message(claim) or "the storage driver has not resized it; see the events of its PersistentVolumeClaim"
+    )
+    return f"has not been expanded to {requested_storage(claim)} yet: {cause}"
 
 
 def _capacity(claim: Object) -> int:
@@ -82,7 +84,10 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
     other_names = [node.name for node in topology.nodes if node.kind == "validator" and node.name != pod.name]
     others = {name: nodes.statuses[name] for name in other_names if name in nodes.statuses}
     if nodes.can_continue_with([*others.values()]):
-        return "After five minutes it begins with an empty volume by itself, as the others have all blocks"
+        return (
+            "After five minutes, the validator automatically starts with an empty volume, because the other validators"
+            " have all blocks"
+        )
     staying = [node.name for node in topology.staying]
     holder = next(
         (
@@ -95,11 +100,12 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
     if holder and is_name(pod.stranded_claim):
         namespace = topology.world.metadata.namespace
         return (
-            "Whether that volume is lost for good, only you can know. If it is, begin with an empty one: kubectl -n"
-            f" {namespace} delete pvc {pod.stranded_claim} # {holder} has all blocks, and has to keep its own volume"
+            "The operator cannot determine whether this volume is permanently lost. If you know that it is, start the"
+            f" validator with an empty volume: kubectl -n {namespace} delete pvc {pod.stranded_claim} # {holder} has"
+            " all blocks, and must keep its own volume"
         )
-    bucket = ", also from the bucket" if topology.world.spec.storage.object_store else ""
+    bucket = ", including from the bucket" if topology.world.spec.storage.object_store else ""
     return (
-        "Do not delete its claim: no other validator that answers has all blocks. If the volume is lost for good,"
-        f' docs/operations/managing-worlds.md, "All volumes are lost", says what can be had again{bucket}'
+        "Do not delete its claim: no other reachable validator has all blocks. If the volume is permanently lost, see"
+        f" docs/operations/disaster-recovery.md for the data that can be recovered{bucket}"
     )

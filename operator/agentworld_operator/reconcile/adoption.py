@@ -53,12 +53,12 @@ RESTORE_GRACE_MS = 10_000
 Otherwise the operator would replace a key that is about to arrive with a new one.
 """
 
-_WITHOUT_OWNERS = "without their ownerReferences, for which Kubernetes would delete them again"
+_WITHOUT_OWNERS = "without their ownerReferences (otherwise Kubernetes would delete them again)"
 
 _KIND_DESCRIPTIONS = {
-    "Secret": "Secrets with its keys",
+    "Secret": "Secrets with keys",
     "PersistentVolumeClaim": "volumes",
-    "ConfigMap": "ConfigMaps with its genesis and what governance has signed",
+    "ConfigMap": "ConfigMaps with the genesis and signed governance documents",
 }
 
 
@@ -111,7 +111,7 @@ def _find_blocker(
     orphans = [obj for objects in orphans_by_uid.values() for obj in objects]
     being_deleted = [f"{obj['kind']} {name_of(obj)}" for obj in orphans if is_deleting(obj) or owner_of(obj)]
     if being_deleted:
-        message = f"what was made for a former World {world.name} is still being deleted: {listing(being_deleted)}"
+        message = f"the objects of a deleted World {world.name} are still being deleted: {listing(being_deleted)}"
         return reasons.STARTING, message
     if requested_uid in orphans_by_uid:
         requested = orphans_by_uid[requested_uid]
@@ -119,14 +119,15 @@ def _find_blocker(
             return reasons.FORMER_WORLD, problem
         newest_ms = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in requested)
         if 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
-            return reasons.STARTING, "what the former World has left is still being restored"
+            return reasons.STARTING, "the objects of the deleted World are still being restored"
         return None
     if orphans_by_uid:
         return reasons.FORMER_WORLD, _describe_options(orphans_by_uid, world)
     if requested_uid:
         return reasons.FORMER_WORLD, (
-            f"nothing of the World with uid {requested_uid}, which the annotation {ADOPT} names, is here. Restore its"
-            " Secrets, ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
+            f"the annotation {ADOPT} refers to the World with UID {requested_uid}, but none of its objects exist"
+            " in this namespace. Restore its Secrets, ConfigMaps and volumes from a backup, or remove the"
+            " annotation to start a new world"
         )
     return None
 
@@ -158,24 +159,24 @@ def _explain_blocker(objects: list[Object], world: World) -> str:
         return ""  # a party gets the genesis and the blocks from the other parties, which form the quorum
     if genesis_config_map is None:
         return (
-            f"the world cannot go on yet: of what the annotation {ADOPT} names, ConfigMap {name} is not here. Restore"
-            f" it from a backup, with all Secrets, {_WITHOUT_OWNERS}"
+            f"the world cannot resume yet: ConfigMap {name} of the World that the annotation {ADOPT} refers to is"
+            f" missing. Restore this ConfigMap and all Secrets from a backup, {_WITHOUT_OWNERS}"
         )
     try:
         genesis = read_genesis(genesis_config_map)
     except AgentWorldError as error:
-        return f"ConfigMap {name} does not hold a genesis: {error}; restore it from a backup"
+        return f"ConfigMap {name} does not contain a valid genesis: {error}; restore it from a backup"
     if genesis.world_id != world.spec.world_id:
         return (
-            f"the world that lies here has the id {genesis.world_id}, and this World says {world.spec.world_id}: it is"
-            f" continued by a World with spec.worldId {genesis.world_id}"
+            f"the deleted World had the world ID {genesis.world_id}, but this World has {world.spec.world_id}. To"
+            f" adopt its data, create a World with spec.worldId {genesis.world_id}"
         )
     claims = [obj for obj in objects if obj["kind"] == "PersistentVolumeClaim"]
     # Kubernetes marks a claim as Lost if it was restored without its volume.
     if all((claim.get("status") or {}).get("phase") == "Lost" for claim in claims):
         return (
-            "none of the volumes of the former World is here, and without them it would begin again at height 0."
-            " Restore them from a backup, with their labels and annotations"
+            "all volumes of the deleted World are missing, and without them the world would restart at height 0."
+            " Restore them from a backup, including their labels and annotations"
         )
     return _explain_missing_keys(objects, genesis, world)
 
@@ -193,8 +194,9 @@ def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World)
     if not missing:
         return ""
     return (
-        f"the world cannot go on yet: the Secrets with the keys of {listing(missing)} are not here, and without them no"
-        f" block can be decided. Restore them from a backup, {_WITHOUT_OWNERS}; nothing is made in their place"
+        f"the world cannot resume yet: the Secrets with the keys of {listing(missing)} are missing, and no block can"
+        f" be committed without them. Restore them from a backup, {_WITHOUT_OWNERS}. The operator does not generate"
+        " replacement keys"
     )
 
 
@@ -217,19 +219,19 @@ def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> 
         uid: _find_config_map(objects, names.genesis_config(world.name)) for uid, objects in orphans_by_uid.items()
     }
     uid = max(orphans_by_uid, key=lambda uid: (genesis_by_uid[uid] is not None, len(orphans_by_uid[uid]), uid))
-    summary = f"a former World {world.name} lies here, and nothing is made beside it"
+    summary = f"objects of a deleted World {world.name} still exist, so no resources were created"
     # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
     details = (
-        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/operations/managing-worlds.md says how"
-        " to delete the former one for good"
+        f"{_summarize(orphans_by_uid[uid])}. To start a new world, give it another name. See"
+        " docs/operations/managing-worlds.md for how to delete the old world permanently"
     )
     if genesis_by_uid[uid] is None and world.spec.join is None:
         return (
-            f"{summary}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has"
-            f" left {details}"
+            f"{summary}. To resume that world, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}."
+            f" Remaining objects: {details}"
         )
     command = f"kubectl -n {world.metadata.namespace} annotate --overwrite aw/{world.name} {ADOPT}={uid}"
-    return f"{summary}. To go on with it: {command} # it has left {details}"
+    return f"{summary}. To adopt them and resume that world, run: {command} # remaining objects: {details}"
 
 
 def _summarize(objects: list[Object]) -> str:
@@ -261,5 +263,5 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
         patch = owner_patch(obj, world.metadata, retain=retain)
         await applier.patch(obj, {"metadata": {**patch, "annotations": {WORLD_UID: world.metadata.uid}}})
     await applier.set_owners(retain=retain)
-    log.info("World %s/%s takes up %d objects of a former one", world.metadata.namespace, world.name, len(adopted))
-    return f"goes on with what the former World {world.name} has left: {_summarize(adopted)}" if adopted else ""
+    log.info("World %s/%s adopted %d objects of a deleted World", world.metadata.namespace, world.name, len(adopted))
+    return f"adopted the objects of the deleted World {world.name}: {_summarize(adopted)}" if adopted else ""

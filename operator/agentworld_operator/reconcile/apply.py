@@ -121,7 +121,7 @@ class Applier:
                 if covers(live, desired):
                     self._applied_versions.remember(live)
                     return live
-                log.info("%s %s was changed by another client: put right", kind, name)
+                log.info("%s %s was modified by another client, reverting the change", kind, name)
         return await self._write(desired, create=False)
 
     async def create(self, desired: Object) -> Object | None:
@@ -224,7 +224,7 @@ class Applier:
         """Add a rejection by the API server to ``refused``. Raise any other error, because a retry may succeed."""
         if not error.is_rejection:
             raise error
-        log.warning("%s %s was refused: %s", kind, name, error)
+        log.warning("the API server rejected %s %s: %s", kind, name, error)
         self.refused.append(f"{kind} {name}: {error.message}")
 
     def _cache(self, kind: str, name: str, stored: Object) -> Object:
@@ -239,7 +239,9 @@ class Applier:
         uid = annotated_world_uid(live)
         description = f"{live['kind']} {name_of(live)}"
         if uid and not self._is_owned(live):
-            description += f" (made for a former World: agentworld.dev/adopt={uid} takes it up)"
+            description += (
+                f" (belongs to a deleted World; to adopt it, annotate this World with agentworld.dev/adopt={uid})"
+            )
         self.foreign.append(description)
 
 

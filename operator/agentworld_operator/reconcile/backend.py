@@ -104,7 +104,7 @@ class KubernetesBackend:
             copy = existing_keys.get(entry.key_id) or copies.get(entry.key_id)
             if copy is None or (existing_keys and entry.key_id not in existing_keys):
                 continue
-            log.warning("Secret %s was lost, and is made again from a copy of its key", name)
+            log.warning("Secret %s is missing, recreating it from a copy of its key", name)
             desired = files.key_secret(self._world, key.name, entry.generation, copy)
             desired["metadata"]["annotations"][SPEC_GENERATION] = str(key.spec.generation)
             if live is None:
@@ -133,22 +133,22 @@ class KubernetesBackend:
     async def _lost_key_error(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
         """Build the error for a lost key that the nodes trust. Its remedy is the command that restores the key."""
         name = objects.key_secret(key.name, entry.generation)
-        consequence = "without it no directory and no revocation can be signed"
+        consequence = "Without this key, membership changes and revocations cannot be signed"
         if key.spec.validator:
             consequence = (
-                f"{key.spec.validator} can vote until its pod restarts. A new key replaces it if a quorum votes and"
+                f"{key.spec.validator} can vote until its pod restarts. The key is replaced automatically if a quorum"
+                " is voting and the governance keys can sign"
             )
-            consequence += " governance can sign"
-        state, remedy = "is gone, and with it", "restore it from a backup, or from a copy of its private key:"
+        state, remedy = "is missing, but should contain", "restore it from a backup, or from a copy of its private key:"
         command = f"create secret generic {name} --from-file={files.PRIVATE_KEY}"
         if await self._get_secret(name) is not None:
             # The Secret holds another key, which may have no other copy, so the user must save it first.
-            state, remedy = "does not hold", f"keep what is there: kubectl get secret {name} -o json -n"
-            remedy += f" {self._world.namespace} > {name}.json; then put a copy of its private key in its place:"
+            state, remedy = "does not contain", f"first save the current content: kubectl get secret {name} -o json -n"
+            remedy += f" {self._world.namespace} > {name}.json; then replace it with a copy of the correct private key:"
             data = f'{{"data":{{"{files.PRIVATE_KEY}":"$(base64 -w0 {files.PRIVATE_KEY})"}}}}'
             command = f"patch secret {name} -p {json.dumps(data)}"
         return InvalidField(
-            f"{state} key {entry.key_id} of generation {entry.generation}, which nodes trust: {consequence}",
+            f"{state} key {entry.key_id} (generation {entry.generation}), which the nodes trust. {consequence}",
             field=f"Secret {name}",
             remedy=f"{remedy} kubectl {command} -n {self._world.namespace}",
         )
@@ -171,10 +171,10 @@ class KubernetesBackend:
             signer = await self._read_referenced_key(key.spec.secret_ref, f"MembershipKey {key.name} spec.secretRef")
             if self.stored_keys[key.name].by_id(signer.key_id):
                 raise InvalidField(
-                    "holds the key of an earlier generation",
+                    "contains the key of an earlier generation",
                     field=f"Secret {key.spec.secret_ref.name}",
                     value=signer.key_id,
-                    remedy="put a new key into this Secret, or name another one in spec.secretRef",
+                    remedy="store a new key in this Secret, or set spec.secretRef to another Secret",
                 )
         else:
             signer = generate()
@@ -215,8 +215,8 @@ class KubernetesBackend:
         """Return the private key in a Secret of the user. Raise InvalidField if it is missing or malformed."""
         secret = await self._get_secret(reference.name)
         if secret is None:
-            message = "names a Secret that does not exist"
-            raise InvalidField(message, field=field, value=reference.name, remedy="create it")
+            message = "refers to a Secret that does not exist"
+            raise InvalidField(message, field=field, value=reference.name, remedy="create the Secret")
         return read_private_key(secret, reference.key, where=f"Secret {reference.name}")
 
     # Network identities
@@ -233,11 +233,12 @@ class KubernetesBackend:
         name = objects.identity_secret(validator.name) if reference is None else reference.name
         live = await self._get_secret(name) if lost else None
         if lost and lost not in [peer_id_of(signer.public_key) for signer in keys_in(live).values()]:
-            state = "gone" if live is None else "of another identity"
+            state = "is missing" if live is None else "contains a different network identity"
             raise InvalidField(
-                f"is {state}: the others know {validator.name} as {lost}, and cannot decide on another one without it",
+                f"{state}. The other validators know {validator.name} as {lost}, and cannot approve a new identity"
+                " without its vote",
                 field=f"Secret {name}",
-                remedy=f"restore it from a backup, and do not restart pod {validator.name} before",
+                remedy=f"restore the Secret from a backup, and do not restart pod {validator.name} until then",
             )
         if reference is not None:
             signer = await self._read_referenced_key(reference, f"Validator {validator.name} spec.identity.secretRef")
@@ -266,7 +267,7 @@ class KubernetesBackend:
                     statement = decode(Revocation, data)
                     revocations[statement.key_id] = statement
             except AgentWorldError as error:
-                log.warning("ConfigMap entry %s of %s is not what we stored: %s", name, self._world.name, error)
+                log.warning("ignoring the corrupt ConfigMap entry %s of World %s: %s", name, self._world.name, error)
         return SignedDocuments(revocations=revocations, directory=directory)
 
     async def store(self, signed: SignedDocuments) -> None:

@@ -43,14 +43,14 @@ HEIGHT_TIMEOUT_SECONDS = 10.0
 _FROM_FIELD, _STORE_FIELD, _IDENTITY_FIELD = "spec.restore.from", "spec.storage.objectStore", "spec.restore.identityRef"
 
 _KEYS_REMEDY = (
-    "name a Secret with the file that `age-keygen` wrote for one of spec.backup.recipients, or the keys themselves in"
-    " secretRef of MembershipKeys; where they are lost for good, set newKeys"
+    "specify a Secret with the identity file that `age-keygen` created for one of spec.backup.recipients, or supply"
+    " the keys directly in secretRef of the MembershipKeys. If the keys are permanently lost, set newKeys"
 )
 
 _MANIFEST_FIELDS = {
     "bucket": (
         _FROM_FIELD,
-        "correct the bucket, its prefix or spec.worldId; to begin a new world, remove spec.restore",
+        "correct the bucket, its prefix or spec.worldId. To start a new world instead, remove spec.restore",
     ),
     "--genesis-hash": ("spec.restore.genesisHash", None),
     "--height": ("spec.restore.height", None),
@@ -76,8 +76,8 @@ async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms:
             return await _RestorePointSearch(topology, secrets, now_ms).run(user_keys)
     except TimeoutError:
         bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
-        message = f"has not given the copy within {RESTORE_TIMEOUT_SECONDS:g} s"
-        raise NotAvailable(message, field=bucket_field, remedy="see the log of the object store") from None
+        message = f"timed out after {RESTORE_TIMEOUT_SECONDS:g} s while reading the backup"
+        raise NotAvailable(message, field=bucket_field, remedy="check the logs of the object store") from None
     except AgentWorldError as error:
         field, remedy = _MANIFEST_FIELDS.get(error.field or "", (error.field, None))
         error.field, error.remedy = field, remedy or error.remedy
@@ -114,7 +114,9 @@ class _RestorePointSearch:
         source_bucket = restore.from_ or own_bucket
         if source_bucket is None:
             raise InvalidField(
-                "is missing, as is spec.storage.objectStore", field=_FROM_FIELD, remedy="name the bucket"
+                "is required if spec.storage.objectStore is not set",
+                field=_FROM_FIELD,
+                remedy="specify the bucket to restore from",
             )
         with self._open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
             genesis_hash = await find_genesis(store, restore.genesis_hash or None)
@@ -181,12 +183,16 @@ def _has_own_continuation(own_ids: Mapping[int, str | None], source_ids: Mapping
     for number, own_id in own_ids.items():
         if number <= height and own_id != source_ids[number]:
             message = (
-                f"the bucket has other blocks of this world, up to {number} at least, which do not lead to {height}"
+                f"the bucket contains a different history of this world, up to at least height {number}, which does"
+                f" not lead to the restore point at height {height}"
             )
-            raise InvalidField(message, field=_STORE_FIELD, remedy="name another prefix there")
+            raise InvalidField(message, field=_STORE_FIELD, remedy="use another prefix")
     if height + 1 in own_ids and own_ids[height + 1] == source_ids[height + 1]:
-        message = f"the bucket also has the blocks after {height}, and this world would make others in their place"
-        remedy = "name that bucket in spec.restore.from, and here one with another prefix"
+        message = (
+            f"the bucket also contains blocks after height {height}, which the restored world would replace with"
+            " different blocks"
+        )
+        remedy = "specify this bucket in spec.restore.from, and use another prefix in spec.storage.objectStore"
         raise InvalidField(message, field=_STORE_FIELD, remedy=remedy)
     return height + 1 in own_ids
 
@@ -203,8 +209,12 @@ async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, 
     data = {name: None if secret is None else data_of(secret) for name, secret in zip(names, secrets, strict=True)}
     for entry, field in fields.items():
         if entry.key not in (data[entry.name] or {}):
-            message = f"there is no Secret {entry.name}" if data[entry.name] is None else f"has no entry {entry.key}"
-            raise NotFound(message, field=field, remedy=f"make it, with the entry {entry.key}")
+            message = (
+                f"Secret {entry.name} does not exist"
+                if data[entry.name] is None
+                else f"Secret {entry.name} has no entry {entry.key}"
+            )
+            raise NotFound(message, field=field, remedy=f"provide a Secret with the entry {entry.key}")
     return {entry: (data[entry.name] or {})[entry.key] for entry in fields}
 
 
@@ -236,6 +246,10 @@ async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, clus
                 tip = await BucketSource(store, nodes.genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
         # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
-        log.info("how far the bucket of %s is cannot be said: %s", world.name, str(error) or type(error).__name__)
+        log.info(
+            "failed to read the backup height from the bucket of World %s: %s",
+            world.name,
+            str(error) or type(error).__name__,
+        )
         return None
     return 0 if tip is None else tip.height

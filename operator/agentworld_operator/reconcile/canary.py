@@ -15,10 +15,10 @@ from agentworld_operator.plan.pods import validator_pod
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
 
-_IN_PROGRESS = "is replaced once a pod with the change has started beside its volume"
-_FAILED = "goes on as it is, as it would not start again with the change"
-_REFUSED = "goes on as it is, as a pod with the change is refused"
-_NO_ROOM = "stays until there is room for one pod more than the World has, to try the change on"
+_IN_PROGRESS = "will be replaced after a canary pod with the change has started next to its volume"
+_FAILED = "is not replaced, because a canary pod with the change failed to start"
+_REFUSED = "is not replaced, because a canary pod with the change was rejected"
+_NO_ROOM = "is not replaced until the quota allows one additional pod, which is needed to test the change"
 
 
 def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:

@@ -103,7 +103,7 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
             if validator and validator not in staying:
                 await scope.applier.delete(obj)
     for name in departed:
-        await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
+        await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
     return departed
 
 
@@ -205,7 +205,7 @@ async def delete_leftovers(context: Context, namespace: str) -> None:
             if not error.is_rejection:
                 raise
             # A policy may protect such an object. The other Worlds of the namespace must still be reconciled.
-            log.warning("the cleanup after a former World in namespace %s failed: %s", namespace, error)
+            log.warning("failed to clean up after a deleted World in namespace %s: %s", namespace, error)
         else:
             context.pending_cleanups.discard((world_namespace, uid))
 

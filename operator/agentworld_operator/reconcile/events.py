@@ -72,15 +72,17 @@ def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -
     yield from _invalid_events(before, status)
     old_member, new_member = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
     if new_member == TRUE and old_member != TRUE:
-        yield EventRecord(reasons.VALIDATOR_JOINED, f"{name} is a member of the directory of epoch {epoch}")
+        yield EventRecord(
+            reasons.VALIDATOR_JOINED, f"{name} is now in the membership directory (epoch {epoch})"
+        )
     if new_member == FALSE and old_member == TRUE:
-        yield EventRecord(reasons.VALIDATOR_LEFT, f"{name} has left the directory")
+        yield EventRecord(reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
     known_hashes = [row.get("hash") for row in before.get("evidence") or []]
     for row in status.get("evidence") or []:
         if row["hash"] not in known_hashes:
             message = (
-                f"{name} signed twice at height {row['height']} (evidence {row['hash']}): revoke its key"
-                f" (spec.revoked of its MembershipKey) and find out who else holds it"
+                f"{name} signed conflicting votes at height {row['height']} (evidence {row['hash']}). Revoke its key"
+                " in spec.revoked of its MembershipKey, and find out who else has access to the key"
             )
             yield EventRecord(reasons.EQUIVOCATION, message, type=WARNING)
 
@@ -91,7 +93,9 @@ def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecor
     yield from _invalid_events(before, status)
     old_key_id, new_key_id = before.get("activeKeyId"), status.get("activeKeyId")
     if old_key_id and new_key_id and old_key_id != new_key_id:
-        yield EventRecord(reasons.KEY_ROTATED, f"{name_of(stored)} signs with key {new_key_id} instead of {old_key_id}")
+        yield EventRecord(
+            reasons.KEY_ROTATED, f"{name_of(stored)} now signs with key {new_key_id} instead of {old_key_id}"
+        )
     revocations, old_revocations = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
     if revocations.get("reason") == reasons.UNKNOWN_KEY and revocations.get("message") != old_revocations.get(
         "message"
@@ -113,7 +117,7 @@ def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> I
     if int(new.get("term") or 0) < int(old.get("term") or 0):
         return  # the Lease was edited by hand, which the condition Degraded reports
     if new.get("holder") and (new.get("holder"), new.get("term")) != (old.get("holder"), old.get("term")):
-        yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the writer (term {new.get('term')})")
+        yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the leader (term {new.get('term')})")
 
 
 def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own_party: str) -> Iterator[EventRecord]:
@@ -125,15 +129,21 @@ def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own_p
     for name in new_members:
         # The members in the first status have not joined just now.
         if old_members and name not in old_members:
-            yield EventRecord(reasons.VALIDATOR_JOINED, f"{name}, of another party, is a member of the directory")
+            yield EventRecord(
+                reasons.VALIDATOR_JOINED, f"{name}, a validator of another party, has joined the membership directory"
+            )
     for name in old_members:
         if name not in new_members:
-            yield EventRecord(reasons.VALIDATOR_LEFT, f"{name}, of another party, has left the directory")
+            yield EventRecord(
+                reasons.VALIDATOR_LEFT, f"{name}, a validator of another party, has left the membership directory"
+            )
     known_hashes = [row.get("hash") for row in before.get("evidence") or []]
     for row in status.get("evidence") or []:
         if row["hash"] not in known_hashes and row["validator"] in new_members:
-            offense = f"signed twice at height {row['height']} (evidence {row['hash']})"
-            yield EventRecord(reasons.EQUIVOCATION, f"{row['validator']}, of another party, {offense}", type=WARNING)
+            offense = f"signed conflicting votes at height {row['height']} (evidence {row['hash']})"
+            yield EventRecord(
+                reasons.EQUIVOCATION, f"{row['validator']}, a validator of another party, {offense}", type=WARNING
+            )
 
 
 def _other_members(status: Mapping[str, Any], own_party: str) -> list[str]:
@@ -145,10 +155,10 @@ def _revocation_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> 
     for row in status.get("revocations") or []:
         old_row = old_rows.get(row["keyId"])
         if old_row is None:
-            message = f"key {row['keyId']} is revoked ({row.get('reason', 'unspecified')})"
+            message = f"key {row['keyId']} was revoked (reason: {row.get('reason', 'unspecified')})"
             yield EventRecord(reasons.KEY_REVOKED, message)
         if not row.get("pendingNodes") and (old_row is None or old_row.get("pendingNodes")):
-            message = f"key {row['keyId']} is refused by all {row.get('appliedBy', 0)} nodes"
+            message = f"all {row.get('appliedBy', 0)} nodes now reject key {row['keyId']}"
             yield EventRecord(reasons.REVOCATION_CONVERGED, message)
     condition, old_condition = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
     if condition.get("reason") in _STALLED_REASONS and condition.get("reason") != old_condition.get("reason"):
@@ -160,7 +170,7 @@ def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Itera
     if condition.get("status") == FALSE and condition.get("reason") != old_condition.get("reason"):
         yield EventRecord(str(condition.get("reason")), str(condition.get("message")), type=WARNING)
     if condition.get("status") == TRUE and old_condition.get("reason") == reasons.DEAD_LETTERS_GROWING:
-        yield EventRecord(reasons.DEAD_LETTERS_REPLAYED, "all alerts that were dead letters have been sent or dropped")
+        yield EventRecord(reasons.DEAD_LETTERS_REPLAYED, "all dead letters have been delivered or dropped")
 
 
 def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
@@ -201,7 +211,7 @@ async def post_event(context: Context, subject: Object, record: EventRecord) -> 
     try:
         await context.kube.create(event)
     except KubernetesError as error:
-        log.warning("event %s of %s: %s", record.reason, name_of(subject), error)
+        log.warning("failed to create the %s event for %s: %s", record.reason, name_of(subject), error)
 
 
 async def post_world_event(scope: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:

@@ -37,7 +37,7 @@ async def collect_evidence(scope: WorldScope, nodes: NodeObservation) -> dict[st
                 directory = await follow_directories(client, genesis.directory, proof.first.directory_epoch)
                 cache[proof_id] = _verify(proof, directory, name)
         except AgentWorldError as error:
-            log.warning("the evidence of node %s: %s", name, error)
+            log.warning("failed to fetch equivocation evidence from node %s: %s", name, error)
     reported_ids = {proof_id for status in nodes.statuses.values() for proof_id in status.proofs}
     reported = {proof_id: cache.get(proof_id) for proof_id in sorted(reported_ids)}
     return {
@@ -52,6 +52,6 @@ def _verify(proof: Equivocation, directory: Directory, reporter: str) -> Equivoc
     try:
         check_equivocation(proof, directory)
     except AgentWorldError as error:
-        log.warning("node %s tells of evidence that proves nothing: %s", reporter, error)
+        log.warning("node %s reported invalid equivocation evidence: %s", reporter, error)
         return None
     return proof

@@ -173,7 +173,7 @@ async def _create(scope: WorldScope) -> GenesisResult:
         return GenesisResult(unsigned=(draft,))
     members, modules = len(genesis.directory.members), len(split_modules(genesis.modules)[0])
     name, version = f"{world.metadata.namespace}/{world.name}", genesis.parameters.rules
-    log.info("genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
+    log.info("created the genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
     return await _store(scope, genesis)
 
 
@@ -188,13 +188,13 @@ async def _recover(scope: WorldScope) -> GenesisResult:
             genesis = await scope.backend.client(pod).genesis()
             _verify_recovered(scope, genesis)
         except AgentWorldError as error:
-            log.warning("genesis of pod %s: %s", pod, error)
+            log.warning("failed to recover the genesis from pod %s: %s", pod, error)
             continue
-        log.warning("ConfigMap %s was lost; recovered from pod %s", name, pod)
+        log.warning("ConfigMap %s was missing, recovered the genesis from pod %s", name, pod)
         return await _store(scope, genesis)
     problem = InvalidField(
-        "is gone and no node can give the genesis back",
-        remedy="restore it from a backup; a new one would be another world",
+        "is missing, and the genesis could not be recovered from any node",
+        remedy="restore the ConfigMap from a backup, because a new genesis would start a different world",
     )
     return GenesisResult(config_map_errors={f"ConfigMap {name}": problem})
 
@@ -209,7 +209,9 @@ def _load_and_verify(scope: WorldScope, config_map: Object) -> GenesisResult:
         if result.genesis is not None:
             check_pinned_genesis(scope, result.genesis)
     except AgentWorldError as error:
-        problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
+        problem = InvalidField(
+            f"contains a genesis that this World is not allowed to run: {error}", remedy="correct spec.join"
+        )
         return GenesisResult(config_map_errors={f"ConfigMap {name_of(config_map)}": problem})
     return result
 
@@ -221,7 +223,7 @@ def _verify_recovered(scope: WorldScope, genesis: Genesis) -> None:
     the signatures must be from a key of this World.
     """
     if genesis.world_id != scope.world.spec.world_id:
-        raise InvalidField("is of another world", field="world_id", value=genesis.world_id)
+        raise InvalidField("belongs to a different world", field="world_id", value=genesis.world_id)
     check_pinned_genesis(scope, genesis)
     if scope.topology.party:
         return
@@ -233,11 +235,11 @@ def _verify_recovered(scope: WorldScope, genesis: Genesis) -> None:
     check_threshold(genesis, genesis.directory)
     own_key_ids = [key.entry.key_id for item in scope.backend.stored_keys.values() for key in item.keys]
     if not any(item.key_id in own_key_ids for item in genesis.signatures):
-        raise InvalidField("is not signed by any key that we hold", field="genesis")
+        raise InvalidField("is not signed by any key of this World", field="genesis")
 
 
 def _hash_mismatch_error(known_hash: str) -> InvalidField:
-    return InvalidField("is another than the status remembers", field="genesis", value=known_hash)
+    return InvalidField("does not match the genesis hash in the World's status", field="genesis", value=known_hash)
 
 
 async def _store(scope: WorldScope, genesis: Genesis) -> GenesisResult:
@@ -260,7 +262,10 @@ def _parse(config_map: Object) -> GenesisResult:
 
 def _damaged_result(config_map: Object, error: AgentWorldError) -> GenesisResult:
     problem = InvalidField(
-        f"does not hold the genesis that was stored in it: {error}",
-        remedy="restore it from a backup, or keep a copy and delete it while a node runs, which gives it back",
+        f"no longer contains the original genesis: {error}",
+        remedy=(
+            "restore the ConfigMap from a backup. Alternatively, keep a copy and delete it while a node is running, so"
+            " that the operator recovers the genesis from that node"
+        ),
     )
     return GenesisResult(config_map_errors={f"ConfigMap {name_of(config_map)}": problem})

@@ -117,10 +117,10 @@ def _describe_refusals(scope: WorldScope) -> tuple[str, ...]:
         deployment = scope.applier.get("Deployment", name)
         if deployment is not None and (failure := replica_failure_of(deployment)):
             if deployment["status"].get("replicas", 0) > 0 and FULL_QUOTA in failure:
-                failure += "; a change needs room for one pod more than the World has"
+                failure += "; a rolling update needs quota for one additional pod"
             refusals.append(f"Deployment {name}: {failure}")
     messages = []
     for refusal in refusals:
         template = templates.get(refusal.partition(":")[0])
-        messages.append(f"{refusal} (made from {template})" if template else refusal)
+        messages.append(f"{refusal} (generated from {template})" if template else refusal)
     return tuple(messages)

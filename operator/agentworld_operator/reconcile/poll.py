@@ -89,10 +89,10 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
         document, signer = await context.nodes(pod.address).signed_status()
         status = NodeStatus.from_json(document)
     except InvalidSignature as error:
-        log.warning("pod %s is not believed: %s", pod.name, error)
+        log.warning("ignoring the status of pod %s: signature verification failed: %s", pod.name, error)
         return None
     except AgentWorldError as error:
-        log.debug("pod %s: %s", pod.name, error)
+        log.debug("failed to fetch the status of pod %s: %s", pod.name, error)
         if (startup := Startup.from_error(error)) is None:
             context.startups.pop(pod.uid, None)
         else:
@@ -102,7 +102,9 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
     if signer:
         context.signing_pods.add(pod.uid)
     elif pod.uid in context.signing_pods:
-        log.warning("pod %s is not believed: it signs what it says, and this answer is not signed", pod.name)
+        log.warning(
+            "ignoring the status of pod %s: the response is unsigned, although earlier responses were signed", pod.name
+        )
         return None
     return status
 
@@ -201,5 +203,5 @@ async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
         try:
             return bool(await context.nodes(pod.address).drafts())
         except AgentWorldError as error:
-            log.debug("the documents that wait at pod %s: %s", pod.name, error)
+            log.debug("failed to fetch pending governance documents from pod %s: %s", pod.name, error)
     return False

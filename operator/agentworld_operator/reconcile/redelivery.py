@@ -68,8 +68,8 @@ async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> Re
         counts = {
             name: new_statuses[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses
         }
-        summary = ", ".join(f"{count} of {name}" for name, count in sorted(counts.items()) if count > 0)
-        message = f"dead letters that are sent again, as the World asked: {summary or 'none'}"
+        summary = ", ".join(f"{count} from {name}" for name, count in sorted(counts.items()) if count > 0)
+        message = f"replaying dead letters on request: {summary or 'none'}"
         await post_world_event(scope, reasons.DEAD_LETTERS_REPLAYED, message)
         await scope.applier.remove_annotation(scope.snapshot.raw_world, REPLAY_NOW)
     due = [_next_replay_ms(scope, node, new_statuses[node.name].alerts) for node in with_dead_letters]
@@ -132,7 +132,7 @@ async def _send_replay_command(
         # This answer is not signed, so take only the alert counters from it.
         return dataclasses.replace(status, alerts=new_status.alerts)
     except AgentWorldError as error:
-        log.warning("%s does not replay its dead letters as told: %s", node.name, error)
+        log.warning("failed to start the replay of dead letters on %s: %s", node.name, error)
         return None
 
 

@@ -244,7 +244,9 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
     world = await context.kube.get("World", namespace, name)
     if world is None:
         return
-    message = f"the operator cannot reconcile this World, so changes are not applied and status is outdated: {cause}"
+    message = (
+        f"the operator cannot reconcile this World, so changes are not applied and the status is outdated: {cause}"
+    )
     status = failed_status(world, message, now_ms=context.now_ms())
     await _write_status(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
@@ -256,7 +258,7 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
                 await _write_status(context, member, status)
             except KubernetesError as error:
                 # This may be the very write at which the reconcile fails. The other resources must still be marked.
-                log.warning("cannot mark the status of %s %s as outdated: %s", kind, name_of(member), error)
+                log.warning("failed to mark the status of %s %s as outdated: %s", kind, name_of(member), error)
 
 
 PROBLEM = "agentworld.dev/problem"
@@ -299,7 +301,7 @@ async def _write_status(
     except KubernetesError as error:
         if error.status != 404:
             raise
-        log.debug("%s %s went before its status was written", kind, name_of(stored))
+        log.debug("%s %s was deleted before its status could be updated", kind, name_of(stored))
     else:
         context.status_cache.remember(response, status)
     for event in events:

@@ -58,15 +58,19 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
     except KubernetesError:
         raise
     except AgentWorldError as error:
-        return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
+        return AdoptionResult(
+            blocker=(reasons.NOT_RESTORED, f"no resources are created until the backup can be restored: {error}")
+        )
     if created:
-        return AdoptionResult(blocker=(reasons.STARTING, f"made again from the bucket: {', '.join(created)}"))
+        return AdoptionResult(
+            blocker=(reasons.STARTING, f"recreated from the backup in the bucket: {', '.join(created)}")
+        )
     if handoff.renewal is not None:
         # The search has generated new validator keys. Store them in a handoff Secret first: if the operator were killed
         # before the genesis exists, it would generate different ones.
         secret = handoff.manifest(world.name)
         await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
-        return AdoptionResult(blocker=(reasons.STARTING, "the validators get new keys"))
+        return AdoptionResult(blocker=(reasons.STARTING, "generating new keys for the validators"))
     return await _initialize(scope, handoff)
 
 
@@ -88,20 +92,20 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
             await scope.applier.delete(secret)
             return AdoptionResult()
         message = (
-            "is not taken up: this World had begun anew before it came, and is another. To go on with the restored"
+            "is ignored, because this World had already started a new world before the Secret was created. To resume"
+            " the restored world, apply the output of `agentworld restore --manifests` in another namespace"
         )
-        message += " one, apply what `agentworld restore --manifests` prints in another namespace"
         return AdoptionResult(ignored=f"Secret {name_of(secret)} {message}")
     if handoff.genesis.world_id != world.spec.world_id:
         return _reject_handoff(
-            world.name, f"it is of the world {handoff.genesis.world_id}: give the World that spec.worldId"
+            world.name, f"it belongs to the world {handoff.genesis.world_id}; set spec.worldId of the World to this ID"
         )
     if handoff.past is None and handoff.renewal is None and world.spec.restore and world.spec.restore.from_:
         past = RestoreSpec(from_=world.spec.restore.from_, height=handoff.height)
         handoff = dataclasses.replace(handoff, past=past)
     if handoff.past is None and world.spec.storage.object_store is None:
         return _reject_handoff(
-            world.name, "the World names no bucket in spec.storage.objectStore, where its blocks are"
+            world.name, "spec.storage.objectStore of the World must specify the bucket that contains the blocks"
         )
     result = await _initialize(scope, handoff)
     if result.adopted:
@@ -118,8 +122,10 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
     world, applier = scope.world, scope.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
     if conflicting := await _create_keys(scope, handoff):
-        message = f"there are other keys in {listing(conflicting)}, made before this one was asked for"
-        message += "; keep a copy of these Secrets elsewhere, then delete them"
+        message = (
+            f"different keys, created before the restore was requested, already exist in {listing(conflicting)}; keep"
+            " a copy of these Secrets elsewhere, then delete them"
+        )
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
@@ -128,13 +134,15 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
     if handoff.renewal is not None:
         await applier.create(files.rekey_config_map(world.metadata, handoff.renewal, after=handoff.height))
     if await applier.create(genesis) is None:
-        return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
-    log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, handoff.height)
+        return AdoptionResult(
+            blocker=(reasons.NOT_RESTORED, f"failed to create ConfigMap {genesis_config(world.name)}")
+        )
+    log.info("restored World %s/%s at block %d", world.metadata.namespace, world.name, handoff.height)
     message = (
-        f"goes on from its bucket, at block {handoff.height}. Its genesis is {content_id(encode(handoff.genesis))}"
+        f"restored from the bucket at block {handoff.height}. The genesis hash is {content_id(encode(handoff.genesis))}"
     )
     if not (world.spec.restore and world.spec.restore.genesis_hash):
-        message += ": compare that with the one that you know, as spec.restore.genesisHash names none"
+        message += ". Verify that this is the hash you expect, because spec.restore.genesisHash is not set"
     return AdoptionResult(adopted=message)
 
 

@@ -102,7 +102,7 @@ class _Rollout:
                 scope.qualified_name, outdated=self._outdated_pods, image_fails=image_fails, now_ms=scope.now_ms
             )
         if step is not None and step.replace:
-            message = f"{step.replace} starts again as the World says now"
+            message = f"restarting {step.replace} to apply the current spec"
             await post_world_event(scope, reasons.VALIDATOR_REPLACED, message)
         deferred_edits = self._deployments_with(TemplateChange.EDIT_DEFERRED)
         deferred_images = self._deployments_with(TemplateChange.IMAGE_DEFERRED)
@@ -142,7 +142,7 @@ class _Rollout:
         step = next_step(candidates, strategy, now_ms=scope.now_ms, followers=follower_wait)
         if step is not None:
             if step.replace and not any(node.name in self._nodes.statuses for node in self._validators):
-                step = RolloutStep(wait_reason="no validator answers")
+                step = RolloutStep(wait_reason="no validator is responding")
         elif hold is not None and (deferred_edits or deferred_images):
             step = hold
         elif turn_wait:
@@ -208,7 +208,7 @@ class _Rollout:
             may_be_rolling = bool(self._outdated_pods) and not is_status_current(deployment)
             if name in changing_deployments or is_rolling(deployment) or may_be_rolling:
                 rolling.append(f"{name} ({failures[0]}, see Degraded)" if failures else name)
-        return f"being replaced: {listing(rolling)}" if rolling else ""
+        return f"replacing the pods of {listing(rolling)}" if rolling else ""
 
     # Turns for a new default image
 
@@ -241,11 +241,14 @@ class _Rollout:
         """Return which rollouts of other Worlds this World waits for, and which of them are stuck."""
         now_ms = self._scope.now_ms
         ahead = self._turns.ahead_of(self._scope.qualified_name, now_ms=now_ms)
-        message = f"it is the turn of {listing(ahead)}: a new default image reaches a few Worlds at a time"
+        message = (
+            f"waiting for {listing(ahead)}, because a new default image is rolled out to only a few Worlds at a time"
+        )
         if stuck := [world for world in ahead if self._turns.is_stuck(world, now_ms=now_ms)]:
             message += (
-                f". The rollouts of {listing(stuck)} are stuck, because pods with the new image do not get ready there."
-                " Ask the cluster's administrator to check node.image of the chart and the conditions of these Worlds"
+                f". The rollouts of {listing(stuck)} are stuck, because their pods do not become ready with the new"
+                " image. Ask the cluster administrator to check the Helm value node.image and the conditions of these"
+                " Worlds"
             )
         return message
 
@@ -310,21 +313,21 @@ class _Rollout:
                 yield wait
             return
         if pod.reason:
-            yield f"does not run ({pod.reason}, see Degraded); once that is put right, the roll goes on"
+            yield f"is not running ({pod.reason}, see Degraded); the rolling update continues after this is fixed"
         if status is None:
-            yield "does not answer yet" if pod.exists else "is being made again"
+            yield "is not responding yet" if pod.exists else "is being recreated"
             return
         if not status.in_sync:
-            yield "catches up with the others"
+            yield "is catching up with the other validators"
         if directory is not None and status.directory.epoch < directory.epoch:
-            yield "has yet to apply the directory"
+            yield "has not applied the latest membership directory yet"
         # A node of an older release reports an empty peer id.
         if member is not None and member.peer_id and status.peer_id not in ("", member.peer_id):
-            yield "has an identity that the others have yet to accept"
+            yield "has a network identity that the other validators have not accepted yet"
         if not set(self._membership.statements) <= set(status.revoked):
-            yield "has yet to hear which keys are revoked"
+            yield "has not received all key revocations yet"
         if node.votes and not status.voting:
-            yield "does not vote yet"
+            yield "is not voting yet"
         if not (pod.ready and pod.was_ready):
             yield "is not ready yet"
 
@@ -333,12 +336,12 @@ class _Rollout:
         if self._membership.refused_change is not None or self._membership.unsigned:
             return ""  # the change waits for the user, which could hold up the rollout for days
         if node.leaving:
-            return "has yet to leave the list of members" if self._membership.is_member(node) else ""
+            return "has not left the membership directory yet" if self._membership.is_member(node) else ""
         if self._cluster.pod(node.name).reason:
             return ""  # the joining validator's pod does not run, so it will not vote soon
         # Its vote is worth waiting for only if the quorum cannot spare some current member.
         if any(self._quorum_needs(other) for other in self._validators):
-            return "has yet to catch up and get its vote"
+            return "must first catch up and start voting"
         return ""
 
     def _unconnected_peers(self, node: NodePlan) -> tuple[str, ...]:
@@ -362,10 +365,16 @@ class _Rollout:
     def _reason_to_keep(self, node: NodePlan) -> str:
         """Return why deleting a validator's pod would do harm, or an empty string if no such reason is known."""
         if foreign := self._cluster.foreign:
-            return f"could not be made again while others have the names that the World needs: {listing(foreign)}"
+            return (
+                "is not replaced, because its pod could not be recreated while other objects use names that the World"
+                f" needs: {listing(foreign)}"
+            )
         is_key_lost = node.key in self._membership.lost or f"Validator {node.name}" in self._unusable_keys
         if is_key_lost or node.name not in self._scope.backend.peer_ids:
-            return f"would not vote any more: its key or identity is lost. See {reasons.INVALID_KEY} in Degraded"
+            return (
+                "is not replaced, because its key or network identity is lost and it could not vote after a restart."
+                f" See {reasons.INVALID_KEY} in the Degraded condition"
+            )
         return (
             self._explain_suspension_conflict(node)
             or self._explain_block_loss(node)
@@ -389,7 +398,10 @@ class _Rollout:
         if is_quorum(directory, running_ids - {node.node_id}):
             return ""
         names = listing([other.name for other in suspended])
-        return f"votes for the quorum while spec.suspend stops {names}: it is replaced once that is false"
+        return (
+            f"is needed for the quorum while spec.suspend stops {names}. It will be replaced after spec.suspend is set"
+            " to false"
+        )
 
     def _explain_block_loss(self, node: NodePlan) -> str:
         """Return a message if deleting a validator's pod would destroy the only copy of some blocks, or else ``""``.
@@ -407,8 +419,11 @@ class _Rollout:
         has_other_copy = any(status is not None and status.in_sync and status.is_holder for status in others)
         if has_other_copy or self._nodes.is_stored_elsewhere:
             return ""
-        message = f"would lose blocks that no other validator has: its volume {claim_name} is deleted once the pod ends"
-        return f"{message}. Copy what is on it, then delete the pod"
+        message = (
+            f"is not replaced, because it would lose blocks that no other validator has: its volume {claim_name} will"
+            " be deleted when the pod terminates"
+        )
+        return f"{message}. Copy the data from the volume, then delete the pod"
 
 
 def _created_ms(obj: Object) -> int:

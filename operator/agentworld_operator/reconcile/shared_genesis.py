@@ -32,9 +32,9 @@ def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
     spec = scope.world.spec
     if spec.join is None:
         if is_shared(genesis.directory):
-            raise InvalidField("is missing, and the genesis is that of a shared world", field="spec.join")
+            raise InvalidField("is required, because the genesis belongs to a shared world", field="spec.join")
     elif not spec.join.genesis_hash:
-        raise InvalidField("is missing, and no genesis counts without it", field="spec.join.genesisHash")
+        raise InvalidField("is required to verify the genesis", field="spec.join.genesisHash")
     else:
         check_shared_genesis(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
 
@@ -51,17 +51,28 @@ async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
         await applier.ensure(service)
     await scope.backend.save_unsigned(scope.backend.unsigned())
     kubectl_target = f"{world.name} -n {world.metadata.namespace}"
-    how_to_submit = f"hand its file in: kubectl agentworld sign {kubectl_target} --filename {GENESIS_FILE}"
+    how_to_submit = f"submit the genesis file: kubectl agentworld sign {kubectl_target} --filename {GENESIS_FILE}"
     if pending_services := services.services_without_address(scope.topology):
-        advice = f"the card waits until a load balancer gives an address to Service {', '.join(pending_services)}"
-        result: Genesis | str = f"{advice}; where there is none, set spec.join.addresses and spec.join.service.type"
+        advice = (
+            "this party's card cannot be created until a load balancer assigns an address to Service"
+            f" {', '.join(pending_services)}"
+        )
+        result: Genesis | str = (
+            f"{advice}. If the cluster has no load balancer, set spec.join.addresses and spec.join.service.type"
+        )
     elif not join.genesis_hash:
-        advice = f"send the card to the other parties: kubectl get aw {kubectl_target} -o jsonpath='{{.status.card}}'"
-        result = f"{advice} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
+        advice = (
+            f"send this party's card to the other parties: kubectl get aw {kubectl_target} -o"
+            f" jsonpath='{{.status.card}}'"
+        )
+        result = (
+            f"{advice} # then set spec.join.genesisHash and spec.join.peers to the values that `agentworld invite`"
+            " prints"
+        )
     else:
         result = (
             _read_submitted_genesis(scope)
-            or f"name a node of the world in spec.join.peers to get the genesis from, or {how_to_submit}"
+            or f"add a node of the world to spec.join.peers so that the genesis can be fetched, or {how_to_submit}"
         )
         if isinstance(result, str) and join.peers and not world.spec.hibernated:
             return await _fetch_from_peers(scope)
@@ -77,11 +88,13 @@ def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
     try:
         document = read_draft(data, file=GENESIS_FILE).document
         if not isinstance(document, Genesis):
-            raise InvalidField("is no genesis")
+            raise InvalidField("the document is not a genesis")
         check_pinned_genesis(scope, document)
     except AgentWorldError as error:
-        problem = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(scope.world.name)} does not count: {error}"
-        return f"{problem}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
+        problem = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(scope.world.name)} is not valid: {error}"
+        return (
+            f"{problem}. Submit the genesis that all parties have signed, or add a node of the world to spec.join.peers"
+        )
     return document
 
 
@@ -97,11 +110,11 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
         await applier.ensure(policy)
     live = await applier.create(desired)
     pod = read_pod_state(name, live, template="spec.gateway.template of the World")
-    progress = f"pod {name} fetches the genesis from spec.join.peers"
+    progress = f"pod {name} is fetching the genesis from spec.join.peers"
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
         await applier.delete(live)
     elif pod.reason:
-        return f"{progress}, and has not got it: {pod.message}"
+        return f"{progress}, but has not succeeded: {pod.message}"
     elif pod.address:
         try:
             genesis = await scope.context.nodes(pod.address).genesis()
@@ -111,7 +124,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
         try:
             check_pinned_genesis(scope, genesis)
         except AgentWorldError as error:
-            return f"the genesis of spec.join.peers does not count: {error}"
+            return f"the genesis fetched from spec.join.peers is not valid: {error}"
         return genesis
     return progress
 

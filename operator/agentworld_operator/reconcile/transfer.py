@@ -65,12 +65,15 @@ async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> Trans
         transfer = await _request_transfer(scope, nodes, requested)
     except _Refused as refusal:
         reason, kind = reasons.TRANSFER_REFUSED, WARNING
-        message = f"the writer lease does not go to {requested or 'anybody'}: {refusal}. The annotation is removed"
+        message = (
+            f"the leadership transfer to {requested or 'an unspecified validator'} was rejected: {refusal}. The"
+            " annotation has been removed"
+        )
     else:
         if transfer.waiting_for:
             return transfer
         reason, message, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
-    log.info("transfer of the writer of %s to %s: %s", scope.world.name, requested, message)
+    log.info("leadership transfer of %s to %s: %s", scope.world.name, requested, message)
     await post_world_event(scope, reason, message, kind=kind)
     await scope.applier.remove_annotation(raw_world, TRANSFER_TO)
     return TransferResult()
@@ -82,18 +85,18 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, requested
     If the sequencer is unreachable, one other node is tried, which may know of a newer sequencer.
     """
     if scope.topology.party:
-        raise _Refused("a shared world has no writer, its members propose in turn")
+        raise _Refused("a shared world has no leader, because its members take turns proposing blocks")
     target, directory = _resolve_target(scope, requested), nodes.membership.directory
     if directory is None:
-        return TransferResult(waiting_for=f"the writer lease is to go to {target}: no node answers")
+        return TransferResult(waiting_for=f"waiting to transfer leadership to {target}: no node is responding")
     if find_member(directory, target) is None:
-        raise _Refused(f"{target} is not among the validators that vote")
+        raise _Refused(f"{target} is not a voting validator")
     holder, term = holder_of(scope.sequencer_lease)
     if holder == target:
-        return TransferResult(done=f"{target} writes, in term {term}")
+        return TransferResult(done=f"{target} is already the leader (term {term})")
     if find_member(directory, holder) is None:
-        cause = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
-        return TransferResult(waiting_for=f"the writer lease is to go to {target}: {cause}")
+        cause = f"the Lease is held by {holder}, which is not a validator" if holder else "no validator holds the Lease"
+        return TransferResult(waiting_for=f"waiting to transfer leadership to {target}: {cause}")
     expires_at_ms = scope.context.now_ms() + TRANSFER_VALIDITY_MS
     unsigned = WriterTransfer(
         world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires_at_ms, signatures=()
@@ -103,23 +106,27 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, requested
         signed = sign_for_governance(scope.backend, scope.topology, unsigned, directory.governance, revoked=revoked)
         check_threshold(signed, directory)
     except AgentWorldError as error:
-        alternative = "or have people who keep such keys elsewhere run `agentworld writer transfer`"
+        alternative = "or ask the holders of the offline governance keys to run `agentworld leader transfer`"
         raise _Refused(
-            f"it cannot be signed: {error}; restore the Secrets of the governance keys, {alternative}"
+            f"the transfer cannot be signed: {error}; restore the Secrets of the governance keys, {alternative}"
         ) from error
-    summary = f"the writer lease is to go from {holder} to {target}"
+    summary = f"waiting to transfer leadership from {holder} to {target}"
     for name in sorted(nodes.statuses, key=lambda name: (nodes.statuses[name].node_id != holder, name))[:2]:
         try:
             await scope.backend.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
         except GatewayUnreachable as error:
-            log.info("transfer of the writer of %s to %s: %s", directory.world_id, target, error)
+            log.info("leadership transfer of %s to %s: %s", directory.world_id, target, error)
         except GatewayError as error:
             if error.code != _TRANSIENT_ERROR_CODE:
                 raise _Refused(error.message) from error
             return TransferResult(waiting_for=f"{summary}: {error.message}", retry_soon=True)
         else:
-            return TransferResult(done=f"{target} writes instead of {holder}, in term {term + 1}, as the World asked")
-    return TransferResult(waiting_for=f"{summary}: no node that could do it answers", retry_soon=True)
+            return TransferResult(
+                done=f"transferred leadership from {holder} to {target} as requested (term {term + 1})"
+            )
+    return TransferResult(
+        waiting_for=f"{summary}: no node that can perform the transfer is responding", retry_soon=True
+    )
 
 
 def _resolve_target(scope: WorldScope, name_or_id: str) -> str:
@@ -129,5 +136,7 @@ def _resolve_target(scope: WorldScope, name_or_id: str) -> str:
         return by_name[name_or_id]
     if name_or_id in by_name.values():
         return name_or_id
-    problem = f"no Validator of this World is called {name_or_id}" if name_or_id else "names no Validator"
-    raise _Refused(f"{problem}; there are {listing(sorted(by_name), limit=8)}")
+    problem = (
+        f"this World has no Validator named {name_or_id}" if name_or_id else "the annotation does not name a Validator"
+    )
+    raise _Refused(f"{problem}; the Validators are {listing(sorted(by_name), limit=8)}")

@@ -47,7 +47,9 @@ GROWTH_RETRY_MS = 300_000
 RESIZE_DEADLINE = "agentworld.dev/resize-deadline"
 """The annotation on a claim with the deadline of its pending resize, which thus survives a restart of the operator."""
 
-_STORAGE_CLASS_ADVICE = 'docs/operations/managing-worlds.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
+_STORAGE_CLASS_ADVICE = (
+    "See docs/operations/scaling.md for how to move a world to a storage class that allows volume expansion"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -154,13 +156,13 @@ async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeSt
         return Growth()
     growth = plan_growth(storage, claim, status)
     if growth.request:
-        log.info("the volume of %s is nearly full; it asks for %s", node.name, growth.request)
+        log.info("the volume of %s is nearly full, expanding it to %s", node.name, growth.request)
         try:
             await scope.applier.patch(claim, _resize_patch(growth.request))
         except KubernetesError as error:
             if not error.is_rejection:
                 raise
-            return Growth(blocker=f"may not grow: {error.message}. {_STORAGE_CLASS_ADVICE}")
+            return Growth(blocker=f"cannot be expanded: {error.message}. {_STORAGE_CLASS_ADVICE}")
     return growth
 
 
@@ -192,8 +194,9 @@ def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> VolumeR
     if scope.now_ms < deadline_ms:
         return VolumeResult(due_ms=(deadline_ms,))
     message = (
-        f"claim {name_of(claim)} was deleted and is still Terminating, because a pod or a finalizer holds it."
-        f" {node.name} loses its data when its pod ends, and gets no new volume before the claim is gone"
+        f"PersistentVolumeClaim {name_of(claim)} was deleted but is still Terminating, because a pod or a finalizer"
+        f" holds it. {node.name} will lose its data when its pod terminates, and will not get a new volume until the"
+        " claim is gone"
     )
     return VolumeResult(problem=(reasons.VOLUME_STUCK, message))
 

@@ -230,8 +230,11 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
         await applier.prune(kind, [*kept_names, *(name for desired_kind, name in desired if desired_kind == kind)])
     if last_term > 0 and not had_lease and scope.sequencer_lease is not None:
         name = name_of(scope.sequencer_lease)
-        message = f"Lease {name} was deleted and is made again; a validator takes it in a term above"
-        await post_world_event(scope, reasons.LEASE_MADE_AGAIN, f"{message} {last_term}", kind=WARNING)
+        message = (
+            f"Lease {name} was deleted and has been recreated. A validator will acquire it with a term higher than"
+            f" {last_term}"
+        )
+        await post_world_event(scope, reasons.LEASE_MADE_AGAIN, message, kind=WARNING)
 
 
 async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadResult:
@@ -256,8 +259,8 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
     for name, volume in volumes.items():
         if volume.abandoned_claim:
             message = (
-                f"{name} leaves its volume {volume.abandoned_claim}, which it cannot reach, and begins with an empty"
-                " one: the others have all blocks"
+                f"{name} cannot reach its volume {volume.abandoned_claim}, and is starting with an empty volume. The"
+                " other validators have all blocks"
             )
             await post_world_event(scope, reasons.VOLUME_GIVEN_UP, message, kind=WARNING)
     # A node reads its network identity only when it starts, so it must restart if the identity has been replaced.
