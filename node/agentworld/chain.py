@@ -77,7 +77,7 @@ class MemoryChain:
         """
         for action in actions:
             if action.world_id != self.state.world_id:
-                raise WrongWorld("the action is of another world", field="world_id", value=action.world_id)
+                raise WrongWorld("the action belongs to a different world", field="world_id", value=action.world_id)
         # The size estimate lasts for one step only. Otherwise a world that was opened from an archive would split its
         # next step differently from the original.
         sizer, first_block = BlockSizer(), len(self.blocks)

@@ -53,7 +53,9 @@ def in_both(
             _capture(lambda: module.call_natively(call_input, world)), sandboxed, given
         ):
             cause = native if isinstance(native, BaseException) else None
-            raise AssertionError(f"{rule.__name__}() does something else in a world: {difference}") from cause
+            raise AssertionError(
+                f"{rule.__name__}() behaves differently in a world than in CPython: {difference}"
+            ) from cause
     if isinstance(native, BaseException):
         raise native
     return native
@@ -143,9 +145,9 @@ def _import_builder() -> Any:
     try:
         from agentworld_sandbox import scripts
     except ModuleNotFoundError:
-        remedy = f"to compare it with a world, install wasmtime{how_to_install('world')}"
+        remedy = f"to compare the results with those in a world, install wasmtime{how_to_install('world')}"
         with contextlib.suppress(UserWarning):  # raised if the program treats warnings as errors
-            warnings.warn(f"rules are tried in this Python alone; {remedy}", stacklevel=5)
+            warnings.warn(f"rules are tested only in CPython; {remedy}", stacklevel=5)
         return None
     return scripts
 
@@ -167,9 +169,9 @@ def _describe_difference(
     """
     if isinstance(sandboxed, BaseException):
         text = (sandboxed.text or sandboxed.reason_code) if isinstance(sandboxed, CallFailed) else str(sandboxed)
-        return "" if isinstance(native, BaseException) else f"it fails there, {text}"
+        return "" if isinstance(native, BaseException) else f"it fails only in a world: {text}"
     if isinstance(native, BaseException):
-        return f"it fails in this Python alone, {type(native).__name__}: {native}"
+        return f"it fails only in CPython: {type(native).__name__}: {native}"
     native_parts, sandboxed_parts = _comparable_parts(native, call_input), _comparable_parts(sandboxed, call_input)
     return next(
         filter(None, (_first_difference(name, native_parts[name], sandboxed_parts[name]) for name in native_parts)), ""
@@ -194,9 +196,9 @@ def _first_difference(name: str, native: Any, sandboxed: Any) -> str:
         and isinstance(sandboxed, list)
         and sorted(map(repr, native)) == sorted(map(repr, sandboxed))
     ):
-        return f"{name} has another order there; sort a set before you go through it"
+        return f"{name} has a different order in a world; sort a set before you iterate over it"
     elif isinstance(native, list) and isinstance(sandboxed, list) and len(native) == len(sandboxed):
         pairs = [(index, *both) for index, both in enumerate(zip(native, sandboxed, strict=True))]
     else:
-        return f"{name} is {sandboxed!r} there and {native!r} in this Python"
+        return f"{name} is {sandboxed!r} in a world, but {native!r} in CPython"
     return next(filter(None, (_first_difference(f"{name}.{key}", left, right) for key, left, right in pairs)), "")

@@ -18,10 +18,10 @@ __all__ = ["Model", "batch_run"]
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
 _Result = tuple[list[dict[str, Any]], list[Warning]]
-_BROKEN_POOL_MESSAGE = """a process has ended before its run. Each one imports the model, so
-- in a notebook, write the model into a file, such as model.py, and import it from there;
-- in a script, call batch_run below the line: if __name__ == "__main__":
-- if it is so already, the machine may lack memory: use fewer processes."""
+_BROKEN_POOL_MESSAGE = """a worker process exited before it finished its run. Each worker imports the model, so:
+- in a notebook, move the model to a file, such as model.py, and import it from there;
+- in a script, call batch_run inside the block: if __name__ == "__main__":
+- otherwise, the machine may be out of memory: use fewer processes."""
 
 
 def batch_run(
@@ -54,7 +54,7 @@ def batch_run(
     it. The error of the first failed run is raised with a note that identifies the run.
     """
     if executor is not None and number_processes != 1:
-        raise ValueError("an executor has its own number of processes: leave number_processes out")
+        raise ValueError("number_processes cannot be combined with an executor, which has its own number of workers")
     if "seed" in parameters and iterations > 1:
         message = f"the parameter seed is set, so all {iterations} iterations use the same seed; remove one of the two"
         warn(UserWarning(message), {})

@@ -57,7 +57,7 @@ class MemoryGateway(GatewayClient):
 
     async def state(self, key: str, *, proof: bool = False) -> dict[str, Any]:
         if proof:
-            raise NotAvailable("a world in a program proves nothing")
+            raise NotAvailable("an in-process world does not provide state proofs")
         data = self._chain.state.tree.get(key.encode())
         if data is None:
             return {"key": key, "found": False}
@@ -147,7 +147,7 @@ class MemoryGateway(GatewayClient):
                 result.set_result(outcome)
 
     async def _request(self, method: str, path: str, **_: object) -> bytes:
-        raise NotAvailable(f"a world in a program does not answer {method} {path}")
+        raise NotAvailable(f"an in-process world does not support {method} {path}")
 
 
 def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:

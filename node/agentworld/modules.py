@@ -45,7 +45,9 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
     manifest = named_manifest if named_manifest.exists() else path.with_name("manifest.json")
     if not manifest.exists():
         raise InvalidField(
-            f"has no manifest beside it: {named_manifest.name} or manifest.json", field="modules", value=path
+            f"has no manifest in the same directory: expected {named_manifest.name} or manifest.json",
+            field="modules",
+            value=path,
         )
     document = read_json(_read(manifest), str(manifest))
     if not isinstance(document, dict):
@@ -74,8 +76,8 @@ def _build_cached(
 
     code, manifest = build_script(path.name, source, beside=path.parent, native=native)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
-        message = f"makes a module of {len(code)} bytes; a world begins with at most {MAX_GENESIS_MODULE_BYTES}"
-        raise InvalidField(message, field=path.name, remedy="let rules make what is large, not start()")
+        message = f"builds to a module of {len(code)} bytes, but the limit for a genesis is {MAX_GENESIS_MODULE_BYTES}"
+        raise InvalidField(message, field=path.name, remedy="create large data in a rule instead of in start()")
     return genesis_module(manifest, code)
 
 
@@ -101,7 +103,7 @@ def _create_engine() -> Sandbox:
         from agentworld_sandbox import WasmSandbox
     except ModuleNotFoundError as error:
         remedy = f"install it{how_to_install('world')}"
-        raise SandboxMissing("modules need wasmtime, which is not here", remedy=remedy) from error
+        raise SandboxMissing("modules need wasmtime, which is not installed", remedy=remedy) from error
 
     class Shared(WasmSandbox):
         def __reduce__(self) -> tuple[Callable[[], Sandbox], tuple[()]]:

@@ -48,12 +48,12 @@ def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[P
     names = list(dict.fromkeys(name for parameters in parameters_by_path.values() for name in parameters))
     for name in values:
         if not scripts:
-            remedy = f'name it, as in fork("other", ["town.py"], {name}=…) or with --module town.py'
-            raise InvalidField("cannot be set without the file of the rules in Python", field=name, remedy=remedy)
+            remedy = f'pass the script, as in fork("other", ["town.py"], {name}=…) or with --module town.py'
+            raise InvalidField("cannot be set without the Python script that defines it", field=name, remedy=remedy)
         if name not in names:
-            remedy = f"set one of {', '.join(names)}" if names else f"write a line {name.upper()} = … there"
+            remedy = f"set one of {', '.join(names)}" if names else f"add a line {name.upper()} = … to the script"
             raise InvalidField(
-                f"is no parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
+                f"is not a parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
             )
     return {
         path: {name: values[name] for name in values if name in parameters}
@@ -83,11 +83,18 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         if name not in values:
             continue
         if assignments[name] > 1:
-            raise script_error(path.name, old.lineno, f"{name} gets a value more than once", "leave one, to set it")
+            raise script_error(
+                path.name,
+                old.lineno,
+                f"{name} is assigned more than once",
+                "to use it as a parameter, assign it only once",
+            )
         try:
             default = ast.literal_eval(old)
         except (ValueError, TypeError):
-            raise script_error(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
+            raise script_error(
+                path.name, old.lineno, f"{name} is computed", "to use it as a parameter, assign a literal value"
+            ) from None
         annotation = _without_final(declared)
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
         value, field = values[name], f"{name} of {path.name}"
@@ -157,7 +164,7 @@ def _convert_value(
         is_valid = fits(schema, literal) if schema else _has_type(literal, default, types)
         if is_valid:
             return literal
-    words = [_TYPE_NAMES.get(kind, "left as it is") for kind in types or [type(default)]]
+    words = [_TYPE_NAMES.get(kind, "left unchanged") for kind in types or [type(default)]]
     expected = meaning(schema) if schema else " or ".join(words)
     # Text with several readings is shown as it was typed, not as the result of one guess.
     shown = str(value) if len(readings) > 1 else repr(_to_literal(readings[0], field))
@@ -201,5 +208,5 @@ def _to_literal(value: Any, field: str) -> Any:
         return {_to_literal(key, field): _to_literal(item, field) for key, item in value.items()}
     if value is None or type(value) in (bool, int, str, bytes) or (type(value) is float and math.isfinite(value)):
         return value
-    remedy = "give numbers, texts, bytes, True, False or None, or lists and dicts of them"
+    remedy = "use numbers, strings, bytes, True, False or None, or lists and dicts of them"
     raise InvalidField(f"cannot be {repr(value)[:80]}", field=field, remedy=remedy)

@@ -69,21 +69,23 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
 
         Subclasses must override this method.
         """
-        raise TypeError(f"{type(self).__name__} must say what {choice} means to {agent}")
+        raise TypeError(f"{type(self).__name__} must override action() to translate the choice {choice} of {agent}")
 
     def observe(self, agent: str) -> Any:
         """Return an agent's observation, such as a part of ``self.world.module_state("lake")``.
 
         Subclasses must override this method.
         """
-        raise TypeError(f"{type(self).__name__} must say what {agent} sees")
+        raise TypeError(f"{type(self).__name__} must override observe() to return the observation of {agent}")
 
     def rewards(self, events: Sequence[Event]) -> Mapping[str, float]:
         """Return each agent's reward for the events of one step. An agent that is left out gets 0.
 
         Subclasses must override this method.
         """
-        raise TypeError(f"{type(self).__name__} must say what {len(events)} events are worth")
+        raise TypeError(
+            f"{type(self).__name__} must override rewards() to compute the rewards for {len(events)} events"
+        )
 
     def action_space(self, agent: str) -> spaces.Space[Any]:
         return self._spaces[agent][0]

@@ -43,7 +43,9 @@ class Shown:
             self.url = out.readline().decode().strip().rpartition(" ")[2]
         if not self.url:
             self.close()
-            raise NotAvailable("the world cannot be shown", remedy="`agentworld show` has said why on standard error")
+            raise NotAvailable(
+                "the web UI failed to start", remedy="see the output of `agentworld show` on standard error"
+            )
         atexit.register(self._close_at_exit)
 
     def __repr__(self) -> str:
@@ -64,7 +66,7 @@ class Shown:
         """
         if not hasattr(sys, "ps1") and all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout)):
             with contextlib.suppress(KeyboardInterrupt):
-                sys.stderr.write(f"the program has ended; {self.url} stays until Ctrl-C\n")
+                sys.stderr.write(f"the program has finished; serving {self.url} until Ctrl-C\n")
                 self._process.wait()
         self.close()
 

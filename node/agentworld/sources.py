@@ -31,7 +31,7 @@ def read_state(place: str, *, height: int | None, genesis_hash: str | None, buck
     ``World.from_source``.
     """
     if height is not None and (type(height) is not int or height < 0):
-        raise InvalidField("must be a whole number from 0 on", field="height", value=height)
+        raise InvalidField("must be a whole number, 0 or more", field="height", value=height)
     if genesis_hash is not None:
         check_hash(genesis_hash, field="genesis_hash")
     options = {"height": height, "genesis-hash": genesis_hash}
@@ -41,8 +41,8 @@ def read_state(place: str, *, height: int | None, genesis_hash: str | None, buck
         return _read_with_fork_command({"source": place, **options})
     is_archive = Path(place).is_file()
     if not is_archive and not is_address(place):
-        remedy = "give a node's address, a data folder or an archive"
-        raise NotFound("there is no such folder or file", field="source", value=place, remedy=remedy)
+        remedy = "pass a node's address, a data directory or an archive"
+        raise NotFound("no such file or directory", field="source", value=place, remedy=remedy)
     coroutine = _read_from_source(Path(place) if is_archive else place, height, genesis_hash)
     if not _has_event_loop():
         return asyncio.run(coroutine)
@@ -84,7 +84,7 @@ def _read_with_fork_command(options: dict[str, object]) -> FirstState:
             return decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
     last_line = process.stderr.strip().rpartition("\n")[2]
     if not last_line.startswith('{"error"'):  # not a structured error, for example a missing dependency
-        raise NotAvailable(f"agentworld fork has ended with {process.returncode}: {last_line}", field="source")
+        raise NotAvailable(f"`agentworld fork` exited with code {process.returncode}: {last_line}", field="source")
     error = json.loads(last_line)["error"]
     if error["code"] == VerificationFailed.code:
         raise VerificationFailed(

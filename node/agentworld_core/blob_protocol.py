@@ -81,13 +81,13 @@ def check_contents(request: GetContents, response: Contents) -> dict[str, bytes]
         entry_count += 1  # the list of pieces answers one more id
     is_piece_of_piece = response.pieces and request.whole is not None
     if entry_count > len(request.ids) or is_piece_of_piece:
-        raise MalformedEncoding("is more than was asked for", field="data")
+        raise MalformedEncoding("contains more entries than were requested", field="data")
     data_by_id: dict[str, bytes] = {}
     for requested_id, data in zip(request.ids, response.data, strict=False):
         if content_id(data) == requested_id:
             data_by_id[requested_id] = data
         elif data:
-            raise HashMismatch("is not what was asked for", field="data", value=requested_id)
+            raise HashMismatch("does not match the requested content id", field="data", value=requested_id)
     if not data_by_id and not response.pieces:
-        raise NotFound("has none of what was asked for", field="ids", value=request.ids[0])
+        raise NotFound("the peer has none of the requested content", field="ids", value=request.ids[0])
     return data_by_id

@@ -25,7 +25,7 @@ def proven_height(head: WorldHeadAnnounce, directory_of: Callable[[int], Directo
     """
     epoch_directory = directory_of(head.directory_epoch)
     if epoch_directory is None:
-        raise StateMismatch("is not known here", field="directory_epoch", value=head.directory_epoch)
+        raise StateMismatch("is not known to this node", field="directory_epoch", value=head.directory_epoch)
     check_head(head, epoch_directory)
     return head.height
 

@@ -206,9 +206,9 @@ class NewerFormat(Unsupported):
 
     def __init__(self, what: str, number: object, *, known: int, field: str):
         super().__init__(
-            f"{what} has format {number} of a newer agent-world, and this one knows {known}",
+            f"{what} is version {number} and needs a newer agent-world (this release supports up to {known})",
             field=field,
-            remedy="nothing is damaged: use the version that wrote it, or a newer one",
+            remedy="the data is not damaged: use the release that wrote it, or a newer release",
         )
 
 

@@ -192,7 +192,7 @@ def is_peer_id(text: str) -> bool:
 def check_peer_id(text: str) -> str:
     """Return the text if it is the libp2p peer id of an Ed25519 public key. Otherwise raise InvalidField."""
     if not is_peer_id(text):
-        raise InvalidField("is not a peer id", field="peer_id", value=text, remedy="a peer id begins with 12D3Koo")
+        raise InvalidField("is not a peer id", field="peer_id", value=text, remedy="a peer id starts with 12D3Koo")
     return text
 
 

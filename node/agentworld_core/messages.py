@@ -236,7 +236,7 @@ class Genesis:
     parameters: Parameters
     directory: Directory  #: directory of epoch 1
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
-    #: modules that are active from block 1, sorted by module id, followed by the [initial state](wire-format.md#genesis)
+    #: modules that are active from block 1, sorted by id, followed by the [initial state](wire-format.md#genesis)
     modules: Annotated[tuple[GenesisModule, ...], items_up_to(MAX_GENESIS_MODULES)] = ()
 
 

@@ -18,7 +18,7 @@ except ModuleNotFoundError:
 except ImportError as error:  # for example, built for another platform
     _installed, _failure = None, f"cannot be loaded ({error})"
 else:
-    _failure = "is of another version than agent-world"
+    _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
 INTERFACE = 7
@@ -197,7 +197,7 @@ def _with_codecs(form: tuple[Any, ...]) -> tuple[Any, ...]:
     if name == "message":
         codecs = [_codec_of(cls) for cls in rest[0]]
         if None in codecs:
-            raise ValueError("a message inside has no codec")
+            raise ValueError("a nested message has no codec")
         return name, codecs
     if name in ("optional", "list"):
         return name, _with_codecs(rest[0]), *rest[1:]

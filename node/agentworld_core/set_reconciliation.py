@@ -91,7 +91,7 @@ def unpack_integers(data: bytes, width: int) -> list[int]:
     Raises MalformedEncoding if the last one is truncated.
     """
     if len(data) % width:
-        raise MalformedEncoding(f"must be whole numbers of {width} bytes")
+        raise MalformedEncoding(f"the length must be a multiple of {width} bytes")
     return [int.from_bytes(data[start : start + width], "big") for start in range(0, len(data), width)]
 
 

@@ -293,17 +293,17 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
             command = f'cp {file} {decrypted_file} && ssh-keygen -p -N "" -f {decrypted_file}'
         else:
             command = f"openssl pkey -in {file} -out {decrypted_file}"
-        remedy = f"write a copy without it: {command}"
+        remedy = f"create a copy without the passphrase: {command}"
         raise InvalidField("is protected by a passphrase", field=field, remedy=remedy) from None
     except (ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError) as error:
-        remedy = "restore it from a copy"
+        remedy = "restore it from a backup"
         raise InvalidField(
             f"is not a readable private key: its {format_name} is damaged", field=field, remedy=remedy
         ) from error
     if not isinstance(key, Ed25519PrivateKey):
         name = type(key).__name__.removesuffix("PrivateKey")
         raise InvalidField(
-            f"must be Ed25519, not {name}", field=field, remedy="give the Ed25519 key that was registered"
+            f"must be Ed25519, not {name}", field=field, remedy="use the Ed25519 key that was registered"
         )
     return key.private_bytes_raw()
 
@@ -319,8 +319,8 @@ def _detect_format(data: bytes, field: str, file: str) -> tuple[Callable[[bytes,
         return _detect_binary_format(data, f"cat {file}", field, file)
     text = text.replace(r"\r", "").replace(r"\n", "\n")  # environment variables often have escaped newlines
     if len({"".join(body.split()) for _, body in _PEM_PRIVATE_KEY.findall(text)}) > 1:
-        remedy = "give a file that holds one of them alone"
-        raise InvalidField("holds more than one private key", field=field, remedy=remedy)
+        remedy = "use a file that contains only one key"
+        raise InvalidField("contains more than one private key", field=field, remedy=remedy)
     text = _PEM_PRIVATE_KEY.sub(_normalize_pem, text)
     labels = _PEM_LABEL.findall(text)
     format_name = next((label for label in labels if "PRIVATE KEY" in label), "")
@@ -331,7 +331,7 @@ def _detect_format(data: bytes, field: str, file: str) -> tuple[Callable[[bytes,
         raise _public_key_error(field)
     if text.startswith("PuTTY"):
         remedy = f"convert it: puttygen {file} -O private-openssh -o {file}.open"
-        raise InvalidField("is a key of PuTTY", field=field, remedy=remedy)
+        raise InvalidField("is in PuTTY format, which is not supported", field=field, remedy=remedy)
     digits = "".join(text.split())
     try:
         if re.fullmatch(r"([0-9a-fA-F]{64}){1,2}", digits):
@@ -360,12 +360,12 @@ def _detect_binary_format(
     if len(data) == 64 and _derive_public_key(data[:32]) == data[32:]:
         data = _PKCS8_DER_HEADER + data[:32]
     if len(data) == 32:
-        problem = "holds 32 bytes, which can be a private key or a public one"
+        problem = "contains 32 raw bytes, which could be either a private or a public key"
         command = f"({_PRINT_PKCS8}; {print_command}) | openssl pkey -inform DER -out {file}.pem"
-        remedy = f"convert it if it is the private one: {command}"
+        remedy = f"if it is the private key, convert it: {command}"
         raise InvalidField(problem, field=field, remedy=remedy)
     if data[:1] != b"\x30":
-        remedy = "give the file that `agentworld keys generate` wrote, or an Ed25519 key as PKCS#8 PEM"
+        remedy = "use a file from `agentworld keys generate`, or an Ed25519 key in PKCS#8 PEM format"
         raise InvalidField("is not a readable private key", field=field, remedy=remedy)
     return serialization.load_der_private_key, data, "DER"
 
@@ -375,6 +375,4 @@ def _derive_public_key(private: bytes) -> bytes:
 
 
 def _public_key_error(field: str) -> InvalidField:
-    return InvalidField(
-        "is no private key: it is public", field=field, remedy="give the private key that belongs to it"
-    )
+    return InvalidField("is a public key, not a private key", field=field, remedy="use the matching private key")

@@ -22,21 +22,21 @@ _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\],:]|[^\s{}\[\],:"]+')
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
 _OTHER_FORMATS = (
     (re.compile(r"\{\\rtf"), "is rich text (RTF), not plain text", "save it as plain text"),
-    (re.compile(r"\s*<(!doctype )?html", re.IGNORECASE), "is a web page", "download the file itself, the raw one"),
+    (re.compile(r"\s*<(!doctype )?html", re.IGNORECASE), "is a web page", "download the raw file instead"),
 )
 _MISTAKES = tuple(
     (re.compile(pattern), problem, remedy)
     for pattern, problem, remedy in (
-        (r"\s*\Z", "the document ends too early", "close what is open: a bracket, a brace, or a quote"),
-        (r"(?<=[0-9],)[0-9]", "a number has no comma in it", "write a decimal point, or a whole number"),
-        ("```", "this is a fence of Markdown, no JSON", "remove the lines with ```"),
-        (r"//|/\*|#", "JSON has no comments", "remove it"),
-        (r",\s*[}\]]", "the last item has a comma behind it", "remove the comma"),
-        ("['`\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]", "JSON puts text in straight double quotes", 'use "'),
-        (r"(?i:true|false)\b", "JSON has true and false in lower case only", "write true or false"),
-        (r"(None|undefined|nil|NULL|Null)\b", "JSON does not know this word", "write null"),
-        (r"[A-Za-z_$]", "this is not in double quotes", "put keys and text in double quotes"),
-        (r"[^\S ]|[^ -~\w]", "this character has no place here", "remove it, or use a plain space"),
+        (r"\s*\Z", "the document ends too early", "add the missing closing bracket, brace or quote"),
+        (r"(?<=[0-9],)[0-9]", "a number cannot contain a comma", "use a decimal point or a whole number"),
+        ("```", "found a Markdown code fence", "remove the lines with ```"),
+        (r"//|/\*|#", "comments are not allowed", "remove the comment"),
+        (r",\s*[}\]]", "trailing commas are not allowed", "remove the comma"),
+        ("['`\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]", "strings must be in straight double quotes", 'use "'),
+        (r"(?i:true|false)\b", "booleans must be in lower case", "write true or false"),
+        (r"(None|undefined|nil|NULL|Null)\b", "this word is not a JSON value", "write null"),
+        (r"[A-Za-z_$]", "found unquoted text", "put keys and text in double quotes"),
+        (r"[^\S ]|[^ -~\w]", "unexpected character", "remove it, or use a plain space"),
     )
 )
 """Common JSON mistakes: a pattern for the text at the error position, the problem and its remedy.
@@ -45,11 +45,11 @@ The first match wins.
 """
 _STRING_ERRORS = {
     "Invalid control character at": (
-        "text cannot have a line break or tab in it",
+        "a string cannot contain a line break or tab",
         r"write \n or \t, or close the quotes",
     ),
-    "Unterminated string starting at": ("the quote that opens here is never closed", "close it"),
-    "Invalid \\escape": ("a backslash begins what JSON does not know", r"write \\ for a backslash"),
+    "Unterminated string starting at": ("the string that starts here is never closed", "add the closing quote"),
+    "Invalid \\escape": ("invalid escape sequence", r"write \\ for a backslash"),
 }
 """Maps the ``json`` module's messages for errors inside strings to our description and remedy."""
 
@@ -65,11 +65,11 @@ def decode_text(data: bytes, *, field: str) -> str:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         if b"\0" in data:
-            problem = "is not text, but binary data or cut off"
-            raise InvalidField(problem, field=field, remedy="give a text file in UTF-8") from None
+            problem = "is binary data or truncated text"
+            raise InvalidField(problem, field=field, remedy="use a UTF-8 text file") from None
         before = data[: error.start].decode("utf-8-sig")
         position = format_position(before, len(before))
-        problem = f"is not text in UTF-8: {position}: another encoding, such as Windows-1252, begins here"
+        problem = f"is not valid UTF-8: {position}: the file may use another encoding, such as Windows-1252"
         excerpt = before.rpartition("\n")[2][-_MAX_EXCERPT_LENGTH:] + "\N{REPLACEMENT CHARACTER}"
         raise InvalidField(problem, field=field, value=excerpt, remedy="save the file as UTF-8") from None
     for pattern, problem, remedy in _OTHER_FORMATS:
@@ -95,7 +95,9 @@ def parse_json(text: str | bytes, *, field: str, parse_float: FloatParser | None
     start = _skip_space(text, 0)
     value, end = _read_value(text, start, field, parse_float)
     if (rest := _skip_space(text, end)) < len(text):
-        raise _error_at(text, rest, ("the document has ended before this", "give one document"), field)
+        raise _error_at(
+            text, rest, ("unexpected data after the end of the document", "provide exactly one document"), field
+        )
     return value
 
 
@@ -129,7 +131,7 @@ def _read_value(text: str, start: int, field: str, parse_float: FloatParser | No
     except json.JSONDecodeError as error:
         raise _syntax_error(text, error, field) from None
     except RecursionError:
-        raise InvalidField("is nested too deep", field=field) from None
+        raise InvalidField("is nested too deeply", field=field) from None
     except ValueError:
         unsupported = _find_unsupported(text, start, len(text), parse_float, field)
         raise unsupported or InvalidField("is not JSON", field=field) from None
@@ -188,13 +190,19 @@ def _find_unsupported(
             keys.pop()
         elif word == ":":
             if (key := json.loads(previous_word)) in keys[-1]:
-                problem = "this key stands twice in one object"
-                return _error_at(text, previous_offset, (problem, "keep one of them"), field, previous_word)
+                problem = "this key appears twice in the same object"
+                return _error_at(text, previous_offset, (problem, "remove the duplicate"), field, previous_word)
             keys[-1].add(key)
         elif word[0] == '"':
             if _SURROGATE_ESCAPE.search(word) and not is_unicode(json.loads(word)):
-                problem = "this text holds half a character: a surrogate without its other half"
-                return _error_at(text, offset, (problem, "write the whole character"), field, word)
+                problem = "this string contains an unpaired Unicode surrogate"
+                return _error_at(
+                    text,
+                    offset,
+                    (problem, "write both halves of the surrogate pair, or the character itself"),
+                    field,
+                    word,
+                )
         elif word not in (",", "true", "false", "null") and (diagnosis := _number_problem(word, parse_float)):
             return _error_at(text, offset, diagnosis, field, word)
         previous_word, previous_offset = word, offset
@@ -208,14 +216,14 @@ def _number_problem(word: str, parse_float: FloatParser | None) -> tuple[str, st
             _parse_integer(word)
         elif parse_float is None:
             whole = re.fullmatch(r"(-?[0-9]+)\.0+", word)
-            default_remedy = "use whole numbers, of a smaller unit where needed, or text"
+            default_remedy = "use a whole number (in a smaller unit if necessary) or a string"
             return "must be a whole number", f"write {whole[1]}" if whole else default_remedy
         elif word[-1] in "Ny":  # NaN, Infinity or -Infinity
-            return "JSON has no such number", "leave it out, or write null"
+            return "JSON does not allow NaN or Infinity", "omit the value, or write null"
         else:
             parse_float(word)
     except ValueError:
-        return "this number is too large", "use one of at most 64 bits, or text"
+        return "this number is too large", "use a number that fits in 64 bits, or a string"
     return None
 
 
@@ -225,14 +233,14 @@ def _syntax_error(text: str, error: json.JSONDecodeError, field: str) -> Invalid
     if error.msg in _STRING_ERRORS:
         return _error_at(text, offset, _STRING_ERRORS[error.msg], field)
     if not text.strip():
-        return InvalidField("is not JSON: it is empty", field=field, remedy="give a document")
+        return InvalidField("is not JSON: it is empty", field=field, remedy="provide a JSON document")
     before = text[:offset].rstrip()
     if text[offset : offset + 1] in ("}", "]") and before.endswith(","):
         offset = len(before) - 1
     for pattern, problem, remedy in _MISTAKES:
         if pattern.match(text, offset):
             return _error_at(text, offset, (problem, remedy), field)
-    return _error_at(text, offset, (error.msg, "correct it"), field)
+    return _error_at(text, offset, (error.msg, "correct the syntax"), field)
 
 
 def _error_at(

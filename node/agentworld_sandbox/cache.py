@@ -46,7 +46,7 @@ class MachineCodeCache:
             try:
                 return cls(directory, engine_id=engine_id, limit_bytes=limit_bytes)
             except InvalidField as error:
-                _log.warning("the native forms of modules cannot be kept there: %s", error)
+                _log.warning("failed to open the cache of compiled modules: %s", error)
             if is_first_attempt:
                 with contextlib.suppress(OSError):
                     directory.rename(directory.with_name(f"{directory.name}.aside-{os.urandom(4).hex()}"))
@@ -60,14 +60,14 @@ class MachineCodeCache:
         except FileNotFoundError:
             return None
         except OSError as error:
-            _log.warning("cannot read the native form of module %s: %s", artifact, error)
+            _log.warning("failed to read compiled module %s from the cache: %s", artifact, error)
             return None
         header_bytes = len(_MAGIC) + 32
         if content is not None and content[:header_bytes] == _MAGIC + self._checksum(artifact, content[header_bytes:]):
             with contextlib.suppress(OSError):  # the modification time only orders the eviction
                 os.utime(path)
             return content[header_bytes:]
-        _log.warning("the native form of module %s is damaged or not ours, it is made again", artifact)
+        _log.warning("the cache entry of module %s is damaged or untrusted; compiling the module again", artifact)
         self.drop(artifact)
         return None
 
@@ -83,7 +83,7 @@ class MachineCodeCache:
             self._evict(len(content))
             self._write(self._path(artifact), content)
         except OSError as error:
-            _log.warning("cannot keep the native form of module %s: %s", artifact, error)
+            _log.warning("failed to write compiled module %s to the cache: %s", artifact, error)
 
     def drop(self, artifact: str) -> None:
         """Delete a module's cache entry, if possible."""
@@ -129,7 +129,7 @@ def _secure_directory(directory: Path) -> None:
         status = directory.lstat()
         if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid():
             raise InvalidField(
-                "must be a folder of the user who runs the node: machine code is read from it",
+                "must be a directory owned by the user who runs the node, because machine code is loaded from it",
                 field="cache_folder",
                 value=directory,
             )

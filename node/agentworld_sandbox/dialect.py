@@ -21,12 +21,15 @@ from collections.abc import Callable, Iterator
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 
-_IO_REMEDY = "rules see only the state and what happens in the world"
+_IO_REMEDY = "rules can access only the world's state, actions and events"
 _RANDOM_REMEDY = "use agentworld.chance: every node must draw the same number"
 _TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same time"
 # The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
 _IMPORT_REMEDIES = {
-    "": "write the name of the file without dots", "agentworld": "import what rules need from agentworld itself",
+    "": "use an absolute import, without leading dots", "agentworld": (
+"import directly from agentworld, not from "
+    "its submodules"
+),
     "enum": "use constants: RED = 1", "re": "use the methods of str", "decimal": "use integers",
     "random": _RANDOM_REMEDY, "secrets": _RANDOM_REMEDY, "uuid": "use action.id",
     "time": _TIME_REMEDY, "datetime": _TIME_REMEDY,
@@ -41,15 +44,17 @@ _MODULE_ALIASES = {
 """The flat names under which MicroPython finds these modules, because the build has no packages."""
 # The remedy for each built-in function that rules must not call.
 _FORBIDDEN_CALLS = {
-    "id": "compare with `is`: an address says nothing in a world",
-    "hash": "use the value itself: Python gives another number in each run",
-    **dict.fromkeys(("compile", "eval", "exec", "globals", "locals", "__import__"), "write the code out"),
+    "id": "compare with `is`: memory addresses are not deterministic",
+    "hash": "use the value itself: Python's hashes differ between runs",
+    **dict.fromkeys(
+        ("compile", "eval", "exec", "globals", "locals", "__import__"), "write the code directly in the script"
+    ),
     **dict.fromkeys(("input", "open"), _IO_REMEDY),
 }
 # For each unsupported type of syntax node: its keyword and the remedy.
 _UNSUPPORTED_SYNTAX: dict[str, tuple[str, str]] = {
     "Match": ("match", "use if and elif"),
-    "Global": ("global", "put it into the state: nothing else is kept from one call to the next"),
+    "Global": ("global", "store the value in the state: global variables are reset for each call"),
     **dict.fromkeys(("AsyncFunctionDef", "AsyncFor", "AsyncWith", "Await"), ("async", "use a plain function")),
     "TryStar": ("except*", "use except"),
     "TypeAlias": ("type", "write NAME = ..."),
@@ -75,8 +80,8 @@ _UNSUPPORTED_METHODS = frozenset({
 })  # fmt: skip
 # The remedies for names in ``typing`` that our stub of that module cannot imitate.
 _TYPING_REMEDIES = {
-    "NamedTuple": "use namedtuple of collections, or a dataclass",
-    **dict.fromkeys(("get_args", "get_origin", "get_type_hints"), "rules do not read annotations"),
+    "NamedTuple": "use collections.namedtuple or a dataclass",
+    **dict.fromkeys(("get_args", "get_origin", "get_type_hints"), "annotations are not available at run time"),
 }
 # For each rule decorator: the number of arguments that the rule gets, their description, and their usual names.
 _RULE_SIGNATURES = {
@@ -100,21 +105,17 @@ def parse(name: str, source: bytes) -> tuple[bytes, ast.Module]:
         text = source.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = source[: error.start].count(b"\n") + 1
-        raise script_error(name, line, "is no UTF-8 text", "save the file with the encoding UTF-8") from None
+        raise script_error(name, line, "the file is not valid UTF-8", "save the file as UTF-8") from None
     if "\0" in text:
         line = text.partition("\0")[0].count("\n") + 1
-        raise script_error(
-            name, line, "has a character with the number 0", "save the file as text, with the encoding UTF-8"
-        )
+        raise script_error(name, line, "the file contains a null character", "save the file as plain text in UTF-8")
     try:
         tree = ast.parse(text, name)
     except SyntaxError as error:
         raise script_error(name, error.lineno or 1, error.msg, "correct the line") from None
     except (RecursionError, MemoryError):
-        problem = "too much in one expression, or too many elif"
-        raise script_error(
-            name, _find_too_deep_line(text), problem, "give a part of it a name, in a line before"
-        ) from None
+        problem = "the expression is too complex, or there are too many elif branches"
+        raise script_error(name, _find_too_deep_line(text), problem, "split it into several statements") from None
     return text.encode(), tree
 
 
@@ -170,7 +171,9 @@ def find_longest_construct(name: str, text: bytes) -> tuple[int, InvalidField]:
     length, line = max(
         [(offsets.end(node) - offsets.start(node), -node.lineno) for node in constructs], default=(0, -1)
     )
-    return length, script_error(name, -line, "what begins here is too long", "put parts of it into functions")
+    return length, script_error(
+        name, -line, "the block that starts here is too long", "move parts of it into functions"
+    )
 
 
 def find_imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
@@ -186,11 +189,11 @@ def find_imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
 def import_error(name: str, line: int, module: str) -> InvalidField:
     """Return the error for a module that rules cannot import, with a remedy that fits the module."""
     package = module.split(".", maxsplit=1)[0]
-    remedy = f"put {module}.py beside the script"
+    remedy = f"put {module}.py in the same directory as the script"
     if package in sys.stdlib_module_names:
         remedy = (
-            "of Python they have collections, copy, dataclasses, functools, itertools, json, math, bisect, heapq, "
-            "statistics and typing"
+            "the available standard modules are collections, copy, dataclasses, functools, itertools, json, math, "
+            "bisect, heapq, statistics and typing"
         )
     return script_error(name, line, f"rules cannot import {module}", _IMPORT_REMEDIES.get(package, remedy))
 
@@ -212,20 +215,24 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
         kind = type(node).__name__
         if kind in _UNSUPPORTED_SYNTAX:
             problem, remedy = _UNSUPPORTED_SYNTAX[kind]
-            raise script_error(name, node.lineno, f"rules have no {problem}", remedy)  # type: ignore[attr-defined]
+            raise script_error(name, node.lineno, f"rules cannot use {problem}", remedy)  # type: ignore[attr-defined]
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _FORBIDDEN_CALLS:
-            raise script_error(name, node.lineno, f"rules have no {node.func.id}()", _FORBIDDEN_CALLS[node.func.id])
+            raise script_error(name, node.lineno, f"rules cannot call {node.func.id}()", _FORBIDDEN_CALLS[node.func.id])
         if isinstance(node, ast.FormattedValue) and node.conversion == ord("a"):
-            raise script_error(name, node.lineno, "an f-string of rules has no !a", "write !r")
+            raise script_error(name, node.lineno, "rules cannot use !a in an f-string", "write !r")
         if isinstance(node, ast.FunctionDef):
             _check_parameters(name, node)
             if node.name in _UNSUPPORTED_METHODS:
-                problem = f"the interpreter of rules does not call {node.name}()"
-                raise script_error(name, node.lineno, problem, "give the method a name of its own, and call it")
+                problem = f"the rule interpreter never calls {node.name}()"
+                raise script_error(name, node.lineno, problem, "rename the method and call it explicitly")
         if isinstance(node, ast.Attribute) and node.attr in _UNSUPPORTED_ATTRIBUTES:
-            raise script_error(name, node.lineno, f"rules have no .{node.attr}", "say it in another way")
+            raise script_error(
+                name, node.lineno, f"rules cannot use .{node.attr}", "rewrite the code without this attribute"
+            )
         if isinstance(node, ast.ClassDef) and node.keywords:
-            raise script_error(name, node.lineno, "classes of rules take no more than their bases", "use a decorator")
+            raise script_error(
+                name, node.lineno, "rules cannot use class keywords such as metaclass=", "use a decorator"
+            )
     signatures = Signatures(name, tree)
     for rule, _ in rules_for_actions(tree):
         signatures.payload(rule)
@@ -252,14 +259,14 @@ def _check_bases(name: str, tree: ast.Module) -> None:
             classes[node.name] = model = type(node.name, tuple(bases), {})
         except TypeError as error:
             problem = str(error).partition("\n")[0]
-            raise script_error(name, node.lineno, problem, "put the bases into another order") from None
+            raise script_error(name, node.lineno, problem, "reorder the base classes") from None
         order = list(dict.fromkeys(ancestor for base in bases for ancestor in base.__mro__ if ancestor is not object))
         needs_cooperative_super = any(
             ancestor.__name__ in super_callers for base in bases[:-1] for ancestor in base.__mro__
         )
         if needs_cooperative_super or order != list(model.__mro__[1:-1]):
-            problem = f"methods of {node.name} would be looked for in another order than in Python"
-            raise script_error(name, node.lineno, problem, "give it one base, and keep the others in its attributes")
+            problem = f"the method resolution order of {node.name} would differ from that in CPython"
+            raise script_error(name, node.lineno, problem, "use a single base class, and composition for the others")
 
 
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
@@ -292,8 +299,8 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
         accepted = {parameter.arg for parameter in (*definition.args.args, *definition.args.kwonlyargs)}
         for keyword in node.keywords:
             if keyword.arg and keyword.arg not in accepted:
-                problem = f"{definition.name}() of rules has no {keyword.arg}="
-                raise script_error(name, node.lineno, problem, "leave it out, or write a function of your own")
+                problem = f"{definition.name}() does not support {keyword.arg}= in rules"
+                raise script_error(name, node.lineno, problem, "omit the argument, or write your own function")
 
 
 def _find_definition(
@@ -309,8 +316,8 @@ def _find_definition(
         return None
     definitions = {name: statement for statement in tree.body for name in _defined_names(statement)}
     if member_name not in definitions and ("__getattr__" not in definitions or member_name in _TYPING_REMEDIES):
-        remedy = _TYPING_REMEDIES.get(member_name, "write a function of your own")
-        raise script_error(name, node.lineno, f"rules have no {member_name} of {module}", remedy)
+        remedy = _TYPING_REMEDIES.get(member_name, "write your own implementation")
+        raise script_error(name, node.lineno, f"{module}.{member_name} is not available in rules", remedy)
     return definitions.get(member_name)
 
 
@@ -373,10 +380,10 @@ def _check_names(name: str, tree: ast.Module) -> None:
     if undefined and "*" not in defined:
         first = min(undefined, key=lambda node: (node.lineno, node.col_offset))
         suggestions = difflib.get_close_matches(first.id, defined, 1)
-        remedy = f"did you mean {suggestions[0]}?" if suggestions else "give it a value, or import it"
+        remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
         if first.id in (*_RULE_SIGNATURES, "chance", "emit", "refuse", "start"):
-            remedy = f"write from agentworld import {first.id}"
-        raise script_error(name, first.lineno, f"there is no {first.id}", remedy)
+            remedy = f"add `from agentworld import {first.id}`"
+        raise script_error(name, first.lineno, f"{first.id} is not defined", remedy)
 
 
 class _Edits:

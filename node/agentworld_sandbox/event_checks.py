@@ -15,8 +15,8 @@ from agentworld_core.world.modules.rule_schema import script_error
 from agentworld_sandbox.script_calls import ScriptCall, find_calls
 
 _KIND_SYNTAX = (
-    f"use up to four lower-case words with dots and {KIND_LENGTH} characters, such as lake.fish_caught; each word "
-    "starts with a letter, and the first has no underscore"
+    f"use up to four dot-separated lower-case words and at most {KIND_LENGTH} characters, such as lake.fish_caught; "
+    "each word starts with a letter, and the first word has no underscore"
 )
 
 

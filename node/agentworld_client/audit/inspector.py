@@ -241,7 +241,7 @@ class Inspector:
     def _proof_of(self, bundle: BlockBundle) -> list[str]:
         epoch, votes = bundle.block.directory_epoch, len(bundle.certificate.votes)
         return [
-            f"a quorum of validators signed the block hash (votes: {votes}, directory epoch: {epoch})",
+            f"a quorum of the validators of directory epoch {epoch} signed the block hash (votes: {votes})",
             f"the governance keys signed every membership directory from the genesis to epoch {epoch}",
         ]
 

@@ -231,7 +231,7 @@ class Verifier:
     def check_tip(self, tip: Tip) -> None:
         """Raise VerificationFailed unless the block hash and state root in ``tip`` match the last verified block."""
         for name, stated, verified in (
-            ("block", tip.block_hash, self.chain.block_hash),
+            ("block hash", tip.block_hash, self.chain.block_hash),
             ("state root", tip.state_root, self.chain.state_root),
         ):
             if stated != verified:

@@ -312,7 +312,9 @@ class Player:
         others = [f"{quoted(name)} at {place}" for name, place in nearest if name != me][:MAX_NEARBY_AGENTS]
         lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}.", *pause]
         lines += [
-            f"Nearest agents ({len(watch.places) - 1} in total): {', '.join(others)}." if others else "You are alone."
+            f"Nearest other agents ({len(watch.places) - 1} in total): {', '.join(others)}."
+            if others
+            else "You are alone."
         ]
         states = [
             f"{name}: {quoted(state, VALUE_CHARACTERS, me)}"
@@ -378,7 +380,7 @@ class Player:
         room = VALUE_CHARACTERS * PAGE_ROWS // max(len(rows), 1)
         lines = [f"{quoted(key, MESSAGE_CHARACTERS)}: {quoted(value, room)}" for key, value in rows.items()][:PAGE_ROWS]
         if len(rows) > PAGE_ROWS:
-            lines.append("There are more rows. Call read again with after set to the last key.")
+            lines.append("There are more rows. Call read again with `after` set to the last key.")
         return "\n".join(lines) or "No matching rows."
 
     async def _visible_entries(self, prefix: str, *, after: str) -> list[dict[str, Any]]:

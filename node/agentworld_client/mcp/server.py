@@ -83,7 +83,7 @@ def tools_of(watch: WorldView) -> dict[str, tuple[str, dict[str, Any]]]:
         "look": _tool_schema("Show your position, nearby agents, the world's state, and new messages and events."),
         "wait": _tool_schema("Wait for a message or event that involves you, then look.", seconds=seconds),
         "read": _tool_schema(
-            "Read a page of table rows. Use begins to filter by key prefix, and after to continue from a key.",
+            "Read a page of table rows. Use `begins` to filter by key prefix, and `after` to continue from a key.",
             1,
             table=table,
             begins=_TEXT,

@@ -57,7 +57,7 @@ class Transcript:
         except OSError as error:
             message, remedy = (
                 f"cannot be written: {reason_of(error)}",
-                "specify a directory; one transcript file per agent is written to it",
+                "specify a directory, which will hold one transcript file per agent",
             )
             raise InvalidField(message, field="record", value=path, remedy=remedy) from None
         self._hash = blake3()

@@ -55,18 +55,25 @@ def check_command(
     rejected. Manual commands (term 0) are exempt. Raises an AgentWorldError if any check fails.
     """
     if command.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=command.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=command.world_id)
     if command.node_id != node_id:
-        raise InvalidField("is another node", field="node_id", value=command.node_id, remedy=f"ask {command.node_id}")
+        raise InvalidField(
+            "does not match this node",
+            field="node_id",
+            value=command.node_id,
+            remedy=f"send the command to {command.node_id}",
+        )
     key = key_in_directory(directory, node_id, command.key_id)
     if command.key_id in revoked_key_ids:
         raise KeyRevoked("is revoked", field="key_id", value=command.key_id)
     verify(command, key.public_key)
     if not now_ms < command.expires_at_ms <= now_ms + 2 * COMMAND_LIFETIME_MS:
-        remedy = "send it again, and see that the clocks are right"
+        remedy = "check that the clocks are synchronized, and send the command again"
         raise InvalidField(
-            "is over, or too far ahead", field="expires_at_ms", value=command.expires_at_ms, remedy=remedy
+            "is in the past or too far in the future", field="expires_at_ms", value=command.expires_at_ms, remedy=remedy
         )
     if 0 < command.term < highest_term:
         # Fencing: this coordinator stalled and then resumed, and another one has acquired the lease in the meantime.
-        raise StateMismatch(f"a coordinator of term {highest_term} has taken over", field="term", value=command.term)
+        raise StateMismatch(
+            f"is outdated: a coordinator with term {highest_term} has taken over", field="term", value=command.term
+        )

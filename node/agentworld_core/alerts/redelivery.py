@@ -154,8 +154,8 @@ def advise(advice: Advice, counters: Counters, *, limit: int, now_ms: int) -> Ad
         elif 0 < 2 * counters.capacity_evicted < counters.retry_limit_exceeded and failure_rate <= 350:
             streak += STREAK_STEP
         policy = RedeliveryPolicy(max_per_run=min(max(run_size, 1), limit), max_streak=max(streak, 1))
-        reason = f"{backlog} alerts and letters wait"
+        reason = f"{backlog} alerts and dead letters are pending"
     if policy == advice.active:
         return advice
-    decision = f"{policy.max_per_run} a run, streak {policy.max_streak}: {reason}"
+    decision = f"{policy.max_per_run} per run, maximum streak {policy.max_streak}: {reason}"
     return dataclasses.replace(advice, active=policy, changed_ms=now_ms, decision=decision)

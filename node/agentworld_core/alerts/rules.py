@@ -179,11 +179,13 @@ def comparison_findings(
     """
     groups = []
     if len(rejected) >= spec.critical_rejected:
-        template = "checkpoints in the name of {} were refused: their signatures do not count"
+        template = "revocation checkpoints that claim to be from {} were rejected: their signatures are not valid"
         groups.append(("reconcile_rejected", CRITICAL, template, rejected))
     if len(diverged) >= spec.warn_diverged:
-        groups.append(("reconcile_diverged", WARN, f"{{}} did not know the same revoked keys as {node_id}", diverged))
-    groups.append(("reconcile_silent", WARN, "no answer from {}", silent))
+        groups.append(
+            ("reconcile_diverged", WARN, f"{{}} had a different set of revoked keys than {node_id}", diverged)
+        )
+    groups.append(("reconcile_silent", WARN, "{} did not respond to the comparison of revoked keys", silent))
     return [
         Finding(node_id=name, code=code, severity=severity, message=template.format(name), found_ms=compared_ms)
         for code, severity, template, names in groups

@@ -44,22 +44,22 @@ def check_certificate(certificate: CommitCertificate, directory: Directory) -> N
     whole certificate. Raises an AgentWorldError that names the offending field.
     """
     if certificate.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=certificate.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=certificate.world_id)
     if certificate.directory_epoch != directory.epoch:
-        detail = f"epoch {directory.epoch} is in force at height {certificate.height}"
+        detail = f"must be {directory.epoch}, the active epoch at height {certificate.height}"
         raise StateMismatch(detail, field="directory_epoch", value=certificate.directory_epoch)
     weight = 0
     index_by_validator: dict[str, int] = {}
     for index, entry in enumerate(certificate.votes):
         field = f"votes[{index}]"
         if entry.validator_id in index_by_validator:
-            detail = f"has voted at votes[{index_by_validator[entry.validator_id]}] already"
+            detail = f"has already voted at votes[{index_by_validator[entry.validator_id]}]"
             raise InvalidField(detail, field=f"{field}.validator_id", value=entry.validator_id)
         index_by_validator[entry.validator_id] = index
         weight += _check_vote(certificate, entry, directory, field=field)
     needed = quorum_weight(directory)
     if weight < needed:
-        raise Unauthorized(f"needs weight {needed}, has {weight}", field="votes")
+        raise Unauthorized(f"the total weight is {weight}, but a quorum needs {needed}", field="votes")
 
 
 def vote_from_certificate(certificate: CommitCertificate, entry: CertificateVote) -> Vote:
@@ -86,7 +86,7 @@ def build_certificate(votes: Iterable[Vote]) -> CommitCertificate:
     """
     ordered = sorted(votes, key=lambda vote: vote.validator_id)
     if not ordered or ordered[0].block_hash is None:
-        raise InvalidField("must be precommits of a block", field="votes")
+        raise InvalidField("must be precommits for a block", field="votes")
     first = ordered[0]
     certificate = CommitCertificate(
         world_id=first.world_id,
@@ -170,7 +170,9 @@ def verify_proposal(directory: Directory, body: ProposalBody) -> None:
     """
     verify_compact_proposal(directory, body.proposal, body.block)
     if (body.batch.world_id, body.batch.height) != (body.proposal.world_id, body.proposal.height):
-        raise StateMismatch("is not of the proposal's world and height", field="batch.height", value=body.batch.height)
+        raise StateMismatch(
+            "does not match the proposal's world and height", field="batch.height", value=body.batch.height
+        )
     # The proposal's signature covers only the block. Without this check, a peer that swapped the batch in transit could
     # make a valid block look invalid.
     action_root = body.block.action_root
@@ -191,14 +193,16 @@ def verify_compact_proposal(directory: Directory, proposal: Proposal, block: Wor
     polka_round = valid_round(proposal)
     if polka_round is None and block_round != proposal_round:
         raise StateMismatch(
-            "a first proposal carries a block of its own round", field="block.attempt", value=block_round
+            "a new block must be from the same round as its proposal", field="block.attempt", value=block_round
         )
     if polka_round is not None and not block_round <= polka_round < proposal_round:
         raise StateMismatch(
-            "must be before the proposal and not before the block", field="valid_attempt", value=polka_round
+            "must be earlier than the proposal's round, and not earlier than the block's round",
+            field="valid_attempt",
+            value=polka_round,
         )
     if (block.world_id, block.height) != (proposal.world_id, proposal.height):
-        raise StateMismatch("is not of the proposal's world and height", field="block.height", value=block.height)
+        raise StateMismatch("does not match the proposal's world and height", field="block.height", value=block.height)
     if block.directory_epoch != proposal.directory_epoch:
         raise StateMismatch("is not the proposal's epoch", field="block.directory_epoch", value=block.directory_epoch)
     if polka_round is None and block.proposer_id != proposal.proposer_id:
@@ -223,13 +227,13 @@ def valid_round(proposal: Proposal) -> Round | None:
     if proposal.valid_term is None and proposal.valid_attempt is None:
         return None
     if proposal.valid_term is None or proposal.valid_attempt is None:
-        raise InvalidField("must come with valid_term", field="valid_attempt", value=proposal.valid_attempt)
+        raise InvalidField("must be set together with valid_term", field="valid_attempt", value=proposal.valid_attempt)
     return Round(proposal.valid_term, proposal.valid_attempt)
 
 
 def _check_world_and_epoch(directory: Directory, message: Vote | Proposal) -> None:
     if message.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=message.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=message.world_id)
     if message.directory_epoch != directory.epoch:
-        detail = f"epoch {directory.epoch} is in force"
+        detail = f"must be {directory.epoch}, the active epoch"
         raise StateMismatch(detail, field="directory_epoch", value=message.directory_epoch)

@@ -115,9 +115,11 @@ def check_equivocation(evidence: Equivocation, directory: Directory) -> None:
         else:
             verify_proposal_signature(directory, signed)
     if not contradicts(evidence.first, evidence.second):
-        raise StateMismatch("do not contradict each other", field="second", value=evidence.second.block_hash)
+        raise StateMismatch(
+            "the two messages do not contradict each other", field="second", value=evidence.second.block_hash
+        )
     if evidence != build_evidence(evidence.first, evidence.second):
-        raise StateMismatch("are not in the order of their block hashes", field="second")
+        raise StateMismatch("the two messages are not sorted by block hash", field="second")
 
 
 def evidence_id(evidence: Equivocation) -> str:

@@ -150,7 +150,7 @@ class HeightVoting:
             # could prevote another block, which would violate safety.
             locked_round = self.locked.round if self.locked is not None else Round(-1, 0)
             if vote.phase == PRECOMMIT and vote.block_hash is not None and round_of(vote) > locked_round:
-                raise StateMismatch("a stored precommit lacks its lock", field="locks", value=vote.block_hash)
+                raise StateMismatch("the lock for a stored precommit is missing", field="locks", value=vote.block_hash)
         self.step = self.own.step(self.round)
 
     def add_forgotten(self, signed: VoteReceived | Proposal) -> None:
@@ -555,10 +555,10 @@ def check_owner(durable: DurableVotes, validator_id: str) -> None:
     signers = {vote.validator_id for vote in durable.votes} | {body.proposal.proposer_id for body in durable.proposals}
     if other_signers := sorted(signers - {validator_id}):
         raise StateMismatch(
-            f"the database holds votes of another validator, and this one is {validator_id}",
+            f"the database contains votes of another validator, but this node is {validator_id}",
             field="validator_id",
             value=other_signers[0],
-            remedy="give each validator a data folder of its own",
+            remedy="give each validator its own data directory",
         )
 
 

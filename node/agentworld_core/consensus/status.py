@@ -155,16 +155,105 @@ def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
 STALLED_MS = 10_000
 """A world is stalled if it has had pending work for this long without committing a block."""
 
-IDLE, MOVING = "Idle", "Moving"
-STARTING, NODE_FAILED, STORAGE_FULL, CATCHING_UP = "Starting", "NodeFailed", "StorageFull", "CatchingUp"
-STORAGE_LOCKED = "StorageLocked"
-COMMITTING, FETCHING_BLOCK, PACING, BUILDING = "Committing", "FetchingBlock", "Pacing", "Building"
-NO_QUORUM, NO_WRITER, WRITER_AWAY, LEASE_UNREACHABLE = "NoQuorum", "NoWriter", "WriterAway", "LeaseUnreachable"
+# The progress states, which are a stable interface. docs/reference/conditions.md is generated from their comments, in
+# which `Action` introduces the remedy.
+
+#: Too few validators are connected to this node.
+#: Action: Bring them back online, or check the network.
+NO_QUORUM = "NoQuorum"
+
+#: No validator holds the leader lease.
+#: Action: Check that at least one validator is ready (`/readyz`) and can reach the API server.
+NO_WRITER = "NoWriter"
+
+#: The leader lease was edited manually, and its holder is not a validator.
+#: Action: Wait until the lease expires. A validator then acquires it.
 UNKNOWN_WRITER = "UnknownWriter"
-NO_PROPOSAL, JUDGING, BLOCK_REFUSED = "NoProposal", "Judging", "BlockRefused"
-PREVOTES, PRECOMMITS, SPLIT_VOTES = "Prevotes", "Precommits", "SplitVotes"
-CLOCKS_DIFFER, COMPARING = "ClocksDiffer", "ComparingRevocations"
+
+#: The node cannot read the leader lease.
+#: Action: Check the API server. In a local world, check the directory that contains `lease.json`.
+LEASE_UNREACHABLE = "LeaseUnreachable"
+
+#: The proposer is not connected to this node.
+#: Action: Wait until the lease expires, or check the network.
+WRITER_AWAY = "WriterAway"
+
+#: The proposer has not proposed a block. After three attempts, other validators propose instead.
+#: Action: Check the proposer's log.
+NO_PROPOSAL = "NoProposal"
+
+#: This node found the proposed block invalid.
+#: Action: Check the node's log. If all validators report this state, check that they run the same version.
+BLOCK_REFUSED = "BlockRefused"
+
+#: Votes of the first voting phase are missing.
+#: Action: Check the logs of the validators that the message names.
+PREVOTES = "Prevotes"
+
+#: Votes of the second voting phase are missing.
+#: Action: Check the logs of the validators that the message names.
+PRECOMMITS = "Precommits"
+
+#: The validators have voted for different blocks.
+#: Action: If this persists, run `agentworld evidence list`.
+SPLIT_VOTES = "SplitVotes"
+
+#: This node may have missed a revocation, so it does not vote until it has compared its revoked keys with other nodes.
+#: Action: If this persists, check the node's network.
+COMPARING = "ComparingRevocations"
+
+#: This validator may have lost its vote history, so it does not sign yet.
+#: Action: Start the members that the message names, or see docs/operations/disaster-recovery.md.
 RECOVERING_VOTES = "RecoveringVotes"
+
+#: A proposed block is more than a minute ahead of this node's clock. The conditions `Degraded` and `FaultTolerant` also
+#: use this reason for a node whose clock differs from the majority.
+#: Action: Synchronize the clocks with NTP. See docs/operations/monitoring.md.
+CLOCKS_DIFFER = "ClocksDiffer"
+
+#: The data directory is full.
+#: Action: Free some space, expand the volume, or raise the limit that the message names.
+STORAGE_FULL = "StorageFull"
+
+#: Another process holds the write lock of one of the node's SQLite files.
+#: Action: Close that program.
+STORAGE_LOCKED = "StorageLocked"
+
+#: The node has failed and cannot continue.
+#: Action: Fix the cause in the message, and restart the node.
+NODE_FAILED = "NodeFailed"
+
+#: The node is starting.
+STARTING = "Starting"
+
+#: The node is fetching blocks that it missed.
+#: Action: Query another node.
+CATCHING_UP = "CatchingUp"
+
+#: The node is fetching a decided block.
+#: Action: If this persists, check the network.
+FETCHING_BLOCK = "FetchingBlock"
+
+#: The node is executing the proposed block.
+#: Action: If this persists, give the node more or faster CPU.
+JUDGING = "Judging"
+
+#: The node is building the next block.
+#: Action: If this persists, give the node more or faster CPU.
+BUILDING = "Building"
+
+#: The node is writing a decided block to disk.
+#: Action: If this persists, check the disk.
+COMMITTING = "Committing"
+
+#: The next block is waiting for the block interval to pass.
+PACING = "Pacing"
+
+#: No actions are pending, and no beat (periodic timer event) is due.
+IDLE = "Idle"
+
+#: Blocks are being decided.
+MOVING = "Moving"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -268,7 +357,7 @@ def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> Progre
     not_stalled = [diagnosis for diagnosis in leading if not diagnosis.stalled]
     if all(diagnosis.state in (IDLE, STARTING, CATCHING_UP) for diagnosis in not_stalled):
         return next((diagnosis for diagnosis in not_stalled if diagnosis.state == IDLE), not_stalled[0])
-    return ProgressVerdict(state=MOVING, message="blocks are being decided")
+    return ProgressVerdict(state=MOVING, message="blocks are being committed")
 
 
 def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
@@ -278,19 +367,19 @@ def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     """
     view = snapshot.view
     if snapshot.failure is not None:
-        return NODE_FAILED, f"this node cannot go on until it is started again: {snapshot.failure}"
+        return NODE_FAILED, f"this node has failed and must be restarted: {snapshot.failure}"
     if snapshot.write_problem is not None:
-        return snapshot.write_problem.state, f"this node writes no blocks: {snapshot.write_problem}"
+        return snapshot.write_problem.state, f"this node cannot write blocks: {snapshot.write_problem}"
     if snapshot.behind is not None:
-        return CATCHING_UP, f"this node is not at the head ({snapshot.behind}); ask another one"
+        return CATCHING_UP, f"this node is not in sync ({snapshot.behind}); query another node"
     if view is None:
         return STARTING, "this node is starting"
     if view.decided:
         return COMMITTING, f"height {view.height} is decided and is being written"
     if view.missing_decided_block is not None:
-        return FETCHING_BLOCK, f"height {view.height} is decided; this node fetches its block"
+        return FETCHING_BLOCK, f"height {view.height} is decided; this node is fetching the block"
     if not view.active:
-        message = "paused: go on with `agentworld time run`" if snapshot.paused else "idle: no actions wait"
+        message = "paused: resume with `agentworld time run`" if snapshot.paused else "idle: no actions are pending"
         return IDLE, message
     return (
         _diagnose_quorum(snapshot, view)
@@ -309,27 +398,36 @@ def _diagnose_quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str
         return None
     missing = _format_names([ballot.validator_id for ballot in view.ballots if ballot not in reachable])
     if view.is_uniform():
-        return NO_QUORUM, f"{weight} of {view.total} validators are in touch and {view.quorum} are needed: no {missing}"
-    return NO_QUORUM, f"weight {weight} of {view.total} is in touch and {view.quorum} is needed: no {missing}"
+        return (
+            NO_QUORUM,
+            (f"{weight} of {view.total} validators are reachable, "
+            f"but a quorum needs {view.quorum} (unreachable: {missing})"),
+        )
+    return (
+        NO_QUORUM,
+        (f"the reachable validators have weight {weight} of {view.total}, "
+        f"but a quorum needs {view.quorum} (unreachable: {missing})"),
+    )
 
 
 def _diagnose_revocations(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.revocations_synced:
         return None
-    return COMPARING, "this node compares its revocations with a quorum of the members before it votes"
+    return COMPARING, "this node is comparing its revocations with a quorum of members before it votes"
 
 
 def _diagnose_abstention(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.abstention is None:
         return None
-    return RECOVERING_VOTES, f"this node does not vote yet: {snapshot.abstention}"
+    return RECOVERING_VOTES, f"this node is not voting yet: {snapshot.abstention}"
 
 
 def _diagnose_clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.ahead is None:
         return None
     message = (
-        f"the block of {snapshot.ahead} is ahead of this node's clock; see that the clocks of the validators are right"
+        f"the block from {snapshot.ahead} has a timestamp ahead of this node's clock; "
+        "check that the validators' clocks are synchronized"
     )
     return CLOCKS_DIFFER, message
 
@@ -345,28 +443,28 @@ def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[s
         return problem
     proposer_id = view.may_propose or (None if lease is None else lease.holder)
     if proposer_id is not None and proposer_id != view.own_id and proposer_id not in snapshot.connected:
-        return WRITER_AWAY, f"{proposer_id} has the turn to propose and is not in touch with this node"
+        return WRITER_AWAY, f"{proposer_id} is the current proposer, but is unreachable from this node"
     if not view.open:
-        return PACING, "the next block waits for the block interval to pass"
+        return PACING, "waiting for the block interval to pass"
     if proposer_id is not None and proposer_id == view.own_id:
         if view.step in ("prevote", "precommit"):
-            return NO_PROPOSAL, "this node had no block in time; the next attempt follows"
-        return BUILDING, "this node builds the next block"
-    return NO_PROPOSAL, f"waits for the proposal of {proposer_id or 'the writer'}"
+            return NO_PROPOSAL, "this node did not build its block in time; waiting for the next attempt"
+        return BUILDING, "this node is building the next block"
+    return NO_PROPOSAL, f"waiting for a proposal from {proposer_id or 'the leader'}"
 
 
 def _diagnose_rotation(lease: LeaseObservation | None) -> tuple[str, str]:
-    state, cause = NO_PROPOSAL, "nothing came of the writer's attempts"
+    state, cause = NO_PROPOSAL, "the leader's attempts did not produce a block"
     if lease is not None and (problem := _diagnose_missing_holder(lease)):
         state, cause = problem
-    return state, f"{cause}; the validators propose in turn"
+    return state, f"{cause}; the validators are taking turns proposing"
 
 
 def _diagnose_missing_holder(lease: LeaseObservation) -> tuple[str, str] | None:
     if not lease.answers:
-        return LEASE_UNREACHABLE, "the store of the writer lease does not answer this node"
+        return LEASE_UNREACHABLE, "this node cannot reach the store of the leader lease"
     if lease.holder is None:
-        return NO_WRITER, "no validator holds the writer lease"
+        return NO_WRITER, "no validator holds the leader lease"
     return None
 
 
@@ -374,7 +472,10 @@ def _diagnose_lease(lease: LeaseObservation, view: HeightView) -> tuple[str, str
     if problem := _diagnose_missing_holder(lease):
         return problem
     if lease.holder not in [ballot.validator_id for ballot in view.ballots]:
-        message = f"the writer lease names {lease.holder}, which is no validator; one takes it once it has expired"
+        message = (
+            f"the leader lease is held by {lease.holder}, which is not a validator; "
+            "a validator will acquire the lease when it expires"
+        )
         return UNKNOWN_WRITER, message
     return None
 
@@ -383,18 +484,24 @@ def _diagnose_votes(view: HeightView) -> tuple[str, str]:
     """Explain which step the voting on the current proposal is waiting for."""
     prevotes, precommits = (_weight_for_proposal(view, phase) for phase in (PREVOTE, PRECOMMIT))
     if view.proposal_valid is False:
-        return BLOCK_REFUSED, f"this node found the block of {view.proposer or 'the writer'} wrong and votes for none"
+        return (
+            BLOCK_REFUSED,
+            f"this node rejected the block from {view.proposer or 'the leader'} as invalid and votes for no block",
+        )
     if precommits == view.quorum:
         return COMMITTING, f"height {view.height} is decided and is being written"
     if prevotes < view.quorum:
         if view.weight(PREVOTE) >= view.quorum:
-            return SPLIT_VOTES, "the validators have voted for different blocks (prevotes); the next attempt follows"
+            return (
+                SPLIT_VOTES,
+                "the validators have voted for different blocks (prevotes); waiting for the next attempt",
+            )
         if view.proposal_valid is None and view.own_id in view.missing(PREVOTE):
-            return JUDGING, f"this node executes the block of {view.proposer or 'the writer'}"
-        return PREVOTES, _describe_missing_votes(view, PREVOTE, "votes of the first phase (prevotes)")
+            return JUDGING, f"this node is executing the block from {view.proposer or 'the leader'}"
+        return PREVOTES, _describe_missing_votes(view, PREVOTE, "first-phase votes (prevotes)")
     if view.weight(PRECOMMIT) >= view.quorum:
-        return SPLIT_VOTES, "the validators have voted for different blocks (precommits); the next attempt follows"
-    return PRECOMMITS, _describe_missing_votes(view, PRECOMMIT, "votes of the second phase (precommits)")
+        return SPLIT_VOTES, "the validators have voted for different blocks (precommits); waiting for the next attempt"
+    return PRECOMMITS, _describe_missing_votes(view, PRECOMMIT, "second-phase votes (precommits)")
 
 
 def _weight_for_proposal(view: HeightView, phase: int) -> int:
@@ -408,7 +515,10 @@ def _describe_missing_votes(view: HeightView, phase: int, description: str) -> s
     missing_weight = view.quorum - view.weight(phase)
     unit = "" if view.is_uniform() else "weight "
     absent = _format_names(view.missing(phase))
-    return f"waits for {unit}{missing_weight} more of {view.quorum} {description}: {absent} missing"
+    return (
+        f"waiting for {description}: {unit}{missing_weight} more needed for a quorum of {view.quorum} "
+        f"(missing: {absent})"
+    )
 
 
 def _format_names(names: list[str], *, limit: int = 8) -> str:

@@ -53,5 +53,5 @@ def verify_report(report: VoteReport, validator_id: str, directory_at: Callable[
         if signed.directory_epoch != directory.epoch or key is None or signer_id != validator_id:
             raise Unauthorized(f"is not a key of {validator_id} at this height", field="key_id", value=signed.key_id)
         if signed.world_id != directory.world_id:
-            raise WrongWorld("is another world", field="world_id", value=signed.world_id)
+            raise WrongWorld("does not match this world", field="world_id", value=signed.world_id)
         verify(signed, key.public_key)

@@ -99,7 +99,7 @@ def entry_header(name: str, size: int) -> bytes:
     Raises MalformedEncoding if the name is too long or the size is out of range.
     """
     if not 0 <= size <= MAX_ENTRY_BYTES:
-        raise MalformedEncoding(f"an entry has at most {MAX_ENTRY_BYTES} bytes", field=name, value=size)
+        raise MalformedEncoding(f"an archive entry may have at most {MAX_ENTRY_BYTES} bytes", field=name, value=size)
     fields = (
         name.encode("ascii").ljust(100, b"\0"),
         b"0000644\0" + b"0000000\0" * 2,  # mode, owner, group
@@ -112,7 +112,7 @@ def entry_header(name: str, size: int) -> bytes:
     checksum = b"%06o\0 " % sum(before_checksum + b" " * 8 + after_checksum)
     header = before_checksum + checksum + after_checksum
     if len(header) != BLOCK_BYTES:
-        raise MalformedEncoding("is too long for a name", field="name", value=name)
+        raise MalformedEncoding("is too long for an archive entry", field="name", value=name)
     return header
 
 
@@ -125,9 +125,9 @@ def parse_entry_header(data: bytes) -> tuple[str, int]:
         name = data[:100].rstrip(b"\0").decode("ascii")
         size = int(data[124:135], 8)
     except ValueError as error:
-        raise MalformedEncoding("is no entry of an archive", field="entry") from error
+        raise MalformedEncoding("is not a valid archive entry", field="entry") from error
     if entry_header(name, size) != data:
-        raise MalformedEncoding("is no entry of an archive", field="entry", value=name)
+        raise MalformedEncoding("is not a valid archive entry", field="entry", value=name)
     return name, size
 
 
@@ -162,7 +162,7 @@ def check_evidence_file(file: EvidenceFile, *, trusted_genesis: str | None = Non
     """
     actual_hash = genesis_hash(file.genesis)
     if trusted_genesis is not None and trusted_genesis != actual_hash:
-        raise HashMismatch(f"is not the genesis of the file, {actual_hash}", field="genesis", value=trusted_genesis)
+        raise HashMismatch(f"does not match the file's genesis, {actual_hash}", field="genesis", value=trusted_genesis)
     check_genesis(file.genesis)
     directory = file.genesis.directory
     for successor in file.directories:
@@ -170,7 +170,7 @@ def check_evidence_file(file: EvidenceFile, *, trusted_genesis: str | None = Non
         directory = successor
     vote = file.evidence.first
     if vote.world_id != file.genesis.world_id:
-        raise WrongWorld("is another world", field="evidence.first.world_id", value=vote.world_id)
+        raise WrongWorld("does not match this world", field="evidence.first.world_id", value=vote.world_id)
     if vote.directory_epoch != directory.epoch:
         detail = f"is not the last epoch of the file, {directory.epoch}"
         raise StateMismatch(detail, field="evidence.first.directory_epoch", value=vote.directory_epoch)

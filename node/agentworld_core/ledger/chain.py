@@ -107,12 +107,12 @@ class ChainLinks:
         Raises NotFound if the height is below 1, or so far ahead that its directory may still change (see ``horizon``).
         """
         if not 1 <= height <= self.horizon:
-            detail = f"the directory is known for heights 1 to {self.horizon}"
+            detail = f"the membership directory is known only for heights 1 to {self.horizon}"
             raise NotFound(detail, field="height", value=height)
         for entry in reversed(self.directories):
             if entry.effective_height <= height:
                 return entry
-        raise NotFound("no directory governs this height", field="height", value=height)
+        raise NotFound("no membership directory is active at this height", field="height", value=height)
 
     def directory_at(self, height: int) -> Directory:
         """Return the membership directory that is active at a height.
@@ -195,7 +195,7 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     """
     rekey = chain.renewal
     if rekey is not None and (proposed is None or directory_hash(proposed) != rekey.directory_hash):
-        detail = f"must be epoch {rekey.directory.epoch}, which governs height {chain.next_height}"
+        detail = f"must be epoch {rekey.directory.epoch}, which is active at height {chain.next_height}"
         raise StateMismatch(detail, field="directory", value=None if proposed is None else proposed.epoch)
     if proposed is None:
         return None
@@ -206,11 +206,18 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     # a change needs no joint consensus as in Raft.
     if chain.pending is not None:
         epoch, height = chain.pending.directory.epoch, chain.pending.effective_height
-        raise DirectoryPending(f"epoch {epoch} comes into force at height {height}", field="directory", value=epoch)
+        raise DirectoryPending(
+            f"another change is pending: epoch {epoch} becomes active at height {height}",
+            field="directory",
+            value=epoch,
+        )
     check_next_directory(chain.directories[-1].directory, proposed)
     if proposed.rules > MAX_PROTOCOL_VERSION:
         raise NewerFormat(
-            "the set of rules of this directory", proposed.rules, known=MAX_PROTOCOL_VERSION, field="directory.rules"
+            "the protocol of this membership directory",
+            proposed.rules,
+            known=MAX_PROTOCOL_VERSION,
+            field="directory.rules",
         )
     if is_expired(proposed, time_ms):
         raise InvalidField("has expired", field="expires_at_ms", value=proposed.expires_at_ms)
@@ -240,7 +247,9 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
         if schedule:
             check_next_directory(schedule[-1].directory, directory)
         if record.directory_hash != directory_hash(directory):
-            raise StateMismatch("is not the epoch that the state names", field="directory", value=directory.epoch)
+            raise StateMismatch(
+                "does not match the epoch that is recorded in the state", field="directory", value=directory.epoch
+            )
         schedule.append(ScheduledDirectory(directory, record.directory_hash, record.effective_height))
     last_epoch = schedule[-1].directory.epoch if schedule else 0
     if not schedule or DirectoryRecord.read(tree, last_epoch + 1) is not None:

@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionBatch, JournalSegmentRef, Receipt, WorldEvent
 
 _NOTHING = "nothing"
-BLOCK_AND_EXECUTION = ("the block says", "execution gives")
+BLOCK_AND_EXECUTION = ("the block has", "execution gives")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +49,7 @@ class Difference:
         cause = f"action {self.action_id} (position {self.position})" if self.action_id else "the step itself"
         first_label, second_label = self.sides
         return (
-            f"the first difference is of {cause}: {self.what} {self.number}, {self.field}:"
+            f"the first difference comes from {cause}: {self.what} {self.number}, {self.field}:"
             f" {first_label} {_truncate(self.stated)}, {second_label} {_truncate(self.executed)}"
         )
 

@@ -49,8 +49,10 @@ class HeadConflict(StateMismatch):
     code = "head_conflict"
 
     def __init__(self, head: WorldHeadAnnounce, *, known_hash: str):
-        detail = f"height {head.height} is certified twice: {known_hash} and {head.block_hash}"
-        remedy = "`agentworld evidence list` says who has signed both"
+        detail = (
+            f"two different blocks have commit certificates at height {head.height}: {known_hash} and {head.block_hash}"
+        )
+        remedy = "run `agentworld evidence list` to see which validators signed both"
         super().__init__(detail, field="block_hash", value=head.block_hash, remedy=remedy)
         self.head = head
         self.known_hash = known_hash

@@ -90,8 +90,11 @@ def _compress(tree: Tree, height: int) -> bytes:
     data = encode(StateChunk(keys=tuple([key for key, _ in entries]), values=tuple([value for _, value in entries])))
     compressed = zlib.compress(data)
     if len(data) > MAX_STATE_BYTES or len(compressed) > MAX_PACKED_BYTES:
-        sizes = f"{len(data)} bytes, {len(compressed)} when packed"
-        detail = f"the state has {sizes}, and a genesis carries {MAX_STATE_BYTES}, {MAX_PACKED_BYTES} when packed"
+        sizes = f"{len(data)} bytes ({len(compressed)} compressed)"
+        detail = (
+            f"the state has {sizes}, but a genesis can contain at most {MAX_STATE_BYTES} "
+            f"({MAX_PACKED_BYTES} compressed)"
+        )
         raise TooLarge(detail, field="height", value=height)
     return compressed
 
@@ -120,22 +123,24 @@ def _decompress(state: FirstState) -> Tree:
     try:
         data = decompressor.decompress(state.entries, MAX_STATE_BYTES + 1)
     except zlib.error as error:
-        raise MalformedEncoding("cannot be unpacked", field="first_state.entries") from error
+        raise MalformedEncoding("cannot be decompressed", field="first_state.entries") from error
     if len(data) > MAX_STATE_BYTES:
         raise TooLarge(f"has more than {MAX_STATE_BYTES} bytes", field="first_state.entries")
     if not decompressor.eof or decompressor.unused_data:
-        raise MalformedEncoding("does not end where it should", field="first_state.entries")
+        raise MalformedEncoding("is truncated or has trailing data", field="first_state.entries")
     chunk = decode(StateChunk, data, limit=MAX_STATE_BYTES)
     if len(chunk.keys) != len(chunk.values):
-        raise MalformedEncoding("has another number of values than of keys", field="first_state.entries")
+        raise MalformedEncoding("has different numbers of keys and values", field="first_state.entries")
     tree = tree_from_sorted(list(zip(chunk.keys, chunk.values, strict=True)))
     if tree.root != state.state_root:
-        raise StateMismatch(f"the entries give {tree.root}", field="first_state.state_root", value=state.state_root)
+        raise StateMismatch(f"the entries hash to {tree.root}", field="first_state.state_root", value=state.state_root)
     if WorldRecord.read(tree) != WorldRecord(state.world_id, state.genesis_hash):
-        raise StateMismatch("the state is of another world", field="first_state.genesis_hash", value=state.genesis_hash)
+        raise StateMismatch(
+            "the state belongs to a different world", field="first_state.genesis_hash", value=state.genesis_hash
+        )
     # The tick of a state equals the height of its block.
     if read_meta(tree).tick != state.height:
-        raise StateMismatch("the state is of another height", field="first_state.height", value=state.height)
+        raise StateMismatch("the state is from a different height", field="first_state.height", value=state.height)
     return tree
 
 
@@ -182,7 +187,7 @@ def _expire_effects(tree: Tree) -> _Changes:
     for key, data in tree.items(b"effect/"):
         number = key.partition(b"/")[2]
         if not number.isdigit():
-            raise MalformedEncoding("is no number of an effect", field="first_state.entries", value=key)
+            raise MalformedEncoding("contains an invalid effect number", field="first_state.entries", value=key)
         changes[key] = replace(EffectRecord.decode(data), tick=0, expires_tick=1).encode()
         changes[EffectDue.key(1, int(number))] = EffectDue(int(number)).encode()
     return changes

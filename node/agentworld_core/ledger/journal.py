@@ -97,7 +97,11 @@ def iter_events(
     for ref in segments:
         data = fetch(ref.content_hash)
         if content_id(data) != ref.content_hash or len(data) != ref.size_bytes:
-            raise HashMismatch("a journal segment is not what its ref says", field="segment", value=ref.content_hash)
+            raise HashMismatch(
+                "a journal segment does not match the hash or size in its reference",
+                field="segment",
+                value=ref.content_hash,
+            )
         events: Iterable[WorldEvent]
         if save_memory and estimate_decoded_bytes(data) > MAX_DECODED_SEGMENT_BYTES:
             events = decode_items(WorldEvent, data, container=EventSegment, limit=SEGMENT_LIMIT)
@@ -112,8 +116,12 @@ def iter_events(
         if next_event_id == first_event_id or next_event_id - 1 != ref.to_event_id:
             raise _wrong_events(first_event_id)
         if first_event_id != ref.from_event_id:
-            raise StateMismatch("a journal segment begins elsewhere", field="from_event_id", value=ref.from_event_id)
+            raise StateMismatch(
+                "a journal segment starts with a different event", field="from_event_id", value=ref.from_event_id
+            )
 
 
 def _wrong_events(first_event_id: int) -> StateMismatch:
-    return StateMismatch("a journal segment does not hold the events of its ref", field="segment", value=first_event_id)
+    return StateMismatch(
+        "a journal segment does not contain the events that its reference lists", field="segment", value=first_event_id
+    )

@@ -89,19 +89,27 @@ def restore_snapshot(manifest: SnapshotManifest, fetch: Fetch) -> Tree:
     for ref in manifest.chunks:
         data = fetch(ref.content_hash)
         if content_id(data) != ref.content_hash or len(data) != ref.size_bytes:
-            raise HashMismatch("a state chunk is not what the manifest says", field="chunk", value=ref.content_hash)
+            raise HashMismatch(
+                "a state chunk does not match the hash or size in the snapshot manifest",
+                field="chunk",
+                value=ref.content_hash,
+            )
         chunk = decode(StateChunk, data, limit=CHUNK_LIMIT)
         if len(chunk.keys) != len(chunk.values) or chunk.keys[:1] != (ref.first_key,):
-            raise MalformedEncoding("is not the chunk that the manifest names", field="chunk", value=ref.content_hash)
+            raise MalformedEncoding(
+                "does not match its entry in the snapshot manifest", field="chunk", value=ref.content_hash
+            )
         if any(key >= next_key for key, next_key in pairwise((last_key, *chunk.keys))):
             raise MalformedEncoding("must be in ascending order", field="keys")
         # The Rust extension copies the entries. If all chunks were decoded first, the state would be in memory twice.
         tree, last_key = tree.update(dict(zip(chunk.keys, chunk.values, strict=True))), chunk.keys[-1]
     if tree.root != manifest.state_root:
-        raise StateMismatch(f"the chunks give {tree.root}", field="state_root", value=manifest.state_root)
+        raise StateMismatch(f"the chunks hash to {tree.root}", field="state_root", value=manifest.state_root)
     nodes = list(tree.subtrees(CHUNK_BYTES))
     if [node.first for node in nodes] != [ref.first_key for ref in manifest.chunks]:
-        raise StateMismatch("the chunks are not cut where the state says", field="chunks", value=len(manifest.chunks))
+        raise StateMismatch(
+            "the chunk boundaries do not match the state tree", field="chunks", value=len(manifest.chunks)
+        )
     # Cache the chunk ids in the tree, so that the next snapshot need not encode these chunks again.
     for node, ref in zip(nodes, manifest.chunks, strict=True):
         node.chunk = (ref.content_hash, ref.size_bytes)

@@ -118,7 +118,7 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
             raise StateMismatch(detail, field=f"block.{field}", value=format_field(stated))
     if (block.snapshot_ref is not None) is not has_snapshot:
         interval = chain.parameters.snapshot_interval
-        detail = f"height {block.height}: snapshots are at the multiples of {interval}, all of them"
+        detail = f"height {block.height}: must be set if and only if the height is a multiple of {interval}"
         raise StateMismatch(detail, field="block.snapshot_ref", value=format_field(block.snapshot_ref))
     return ChainLinks(
         world_id=chain.world_id,
@@ -154,15 +154,15 @@ def check_standalone(bundle: BlockBundle, directory: Directory) -> None:
 def check_committed(block: WorldBlock, certificate: CommitCertificate, directory: Directory) -> None:
     """Raise an AgentWorldError unless the certificate proves that a quorum of the directory committed this block."""
     if certificate.world_id != block.world_id:
-        raise WrongWorld("is another world", field="world_id", value=certificate.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=certificate.world_id)
     if certificate.height != block.height:
         raise StateMismatch(f"the block has height {block.height}", field="height", value=certificate.height)
     expected = block_hash_of(block)
     if certificate.block_hash != expected:
-        raise HashMismatch(f"the block is {expected}", field="block_hash", value=certificate.block_hash)
+        raise HashMismatch(f"the block hashes to {expected}", field="block_hash", value=certificate.block_hash)
     # A block keeps its round when it is proposed again as the valid value, so it may be decided in a later one.
     if round_of(certificate) < round_of(block):
-        detail = f"the block was made in round ({block.term}, {block.attempt})"
+        detail = f"is earlier than the block's round ({block.term}, {block.attempt})"
         raise StateMismatch(detail, field="attempt", value=certificate.attempt)
     check_certificate(certificate, directory)
 
@@ -198,7 +198,7 @@ def _proposer_key(directory: Directory, signed: WorldBlock | ActionBatch) -> byt
 def _check_follows_head(chain: ChainLinks, block: WorldBlock) -> None:
     """Raise an AgentWorldError unless the block directly follows the chain's head and names the active directory."""
     if block.world_id != chain.world_id:
-        raise WrongWorld("is another world", field="block.world_id", value=block.world_id)
+        raise WrongWorld("does not match this world", field="block.world_id", value=block.world_id)
     if block.height != chain.next_height:
         raise StateMismatch(f"the next height is {chain.next_height}", field="block.height", value=block.height)
     active = chain.scheduled_at(block.height)
@@ -212,10 +212,14 @@ def _check_follows_head(chain: ChainLinks, block: WorldBlock) -> None:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
     # Fencing: block terms never decrease, so a previous sequencer cannot add a block with its old term.
     if block.term < chain.term or (chain.parameters.leaseless and block.term != 0):
-        detail = "a world without lease has term 0" if chain.parameters.leaseless else f"must be at least {chain.term}"
+        detail = (
+            "must be 0 in a world without a leader lease"
+            if chain.parameters.leaseless
+            else f"must be at least {chain.term}"
+        )
         raise StateMismatch(f"height {block.height}: {detail}", field="block.term", value=block.term)
     if block.timestamp_ms < chain.time_ms:
-        detail = f"height {block.height}: must be at least {chain.time_ms}, the time of the block before"
+        detail = f"height {block.height}: must be at least {chain.time_ms}, the time of the previous block"
         raise StateMismatch(detail, field="block.timestamp_ms", value=block.timestamp_ms)
 
 
@@ -224,7 +228,7 @@ def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
     for field in ("world_id", "height", "term", "proposer_id"):
         stated, expected = getattr(batch, field), getattr(block, field)
         if stated != expected:
-            detail = f"height {block.height}: the block says {expected}"
+            detail = f"height {block.height}: the block has {expected}"
             raise StateMismatch(detail, field=f"batch.{field}", value=stated)
     actual_root = action_root_of(batch)
     if actual_root != block.action_root:
@@ -253,9 +257,11 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
     first_index: dict[str, int] = {}
     for index, (action, signed_id) in enumerate(zip(batch.actions, envelope_ids, strict=True)):
         if first_index.setdefault(action.action_id, index) != index:
-            raise InvalidField("is in the batch twice", field=f"actions[{index}].action_id", value=action.action_id)
+            raise InvalidField(
+                "appears twice in the batch", field=f"actions[{index}].action_id", value=action.action_id
+            )
         if action.world_id != batch.world_id:
-            raise WrongWorld("is another world", field=f"actions[{index}].world_id", value=action.world_id)
+            raise WrongWorld("does not match this world", field=f"actions[{index}].world_id", value=action.world_id)
         if signed_id not in valid_ids:
             with _error_context(None, f"actions[{index}]"):
                 check_envelope(action, batch.world_id)

@@ -45,7 +45,7 @@ def address_problem(address: str) -> str:
     if ip.is_multicast or ip == _BROADCAST:
         return "is a multicast or broadcast address"
     if isinstance(ip, ipaddress.IPv6Address) and ip.is_link_local:
-        return "is a link-local address, which cannot be dialled without an interface name"
+        return "is a link-local address, which cannot be dialed without an interface name"
     return ""
 
 

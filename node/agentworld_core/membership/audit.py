@@ -74,12 +74,12 @@ def _parse_entry(line: bytes) -> dict[str, Any]:
     try:
         entry = json.loads(line)
     except (ValueError, RecursionError) as error:
-        raise InvalidField(f"is no JSON document: {error}", field="entry") from error
+        raise InvalidField(f"is not valid JSON: {error}", field="entry") from error
     if not isinstance(entry, dict):
         raise InvalidField("must be a JSON object", field="entry")
     for name, kind in _FIELDS.items():
         if type(entry.get(name)) is not kind:
-            raise InvalidField(f"must be there, as {kind.__name__}", field=name, value=entry.get(name))
+            raise InvalidField(f"is required and must be of type {kind.__name__}", field=name, value=entry.get(name))
     return entry
 
 

@@ -37,7 +37,7 @@ def check_checkpoint(checkpoint: RevocationCheckpoint, directory: Directory, rev
     Raises an AgentWorldError otherwise.
     """
     if checkpoint.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=checkpoint.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=checkpoint.world_id)
     key = key_in_directory(directory, checkpoint.node_id, checkpoint.key_id)
     if checkpoint.key_id in revoked_key_ids:
         raise KeyRevoked("is revoked", field="key_id", value=checkpoint.key_id)

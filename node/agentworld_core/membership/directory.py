@@ -120,7 +120,7 @@ def key_in_directory(directory: Directory, member_id: str, key_id: str) -> KeyEn
     if member is None:
         raise Unauthorized(f"is not a member of epoch {directory.epoch}", field="member_id", value=member_id)
     if any(revoked.key_id == key_id for revoked in directory.revoked):
-        raise KeyRevoked(f"is revoked by epoch {directory.epoch}", field="key_id", value=key_id)
+        raise KeyRevoked(f"is revoked as of epoch {directory.epoch}", field="key_id", value=key_id)
     for key in member.keys:
         if key.key_id == key_id:
             return key
@@ -204,11 +204,15 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
     and not lower the protocol version. Raises an AgentWorldError that names the invalid field.
     """
     if proposed.world_id != current.world_id:
-        raise WrongWorld("is another world", field="world_id", value=proposed.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=proposed.world_id)
     # This is TUF's defense against a rollback attack: the version must increase by exactly one.
     if proposed.epoch != current.epoch + 1:
         reason = OUTDATED if proposed.epoch <= current.epoch else EARLY
-        remedy = "this change is in force, or another came first; then prepare it again" if reason == OUTDATED else None
+        remedy = (
+            "this change is already active, or another change was applied first; in that case, prepare it again"
+            if reason == OUTDATED
+            else None
+        )
         problem = f"the next epoch is {current.epoch + 1}"
         raise StateMismatch(problem, field="epoch", value=proposed.epoch, remedy=remedy, reason=reason)
     expected = directory_hash(current)
@@ -271,7 +275,7 @@ def check_shape(directory: Directory) -> None:
 
 def _check_members(directory: Directory, revoked: frozenset[str]) -> None:
     if not directory.members:
-        raise InvalidField("must name at least one member", field="members")
+        raise InvalidField("must list at least one member", field="members")
     member_ids: dict[str, str] = {}
     peer_ids: dict[str, str] = {}
     key_ids: dict[str, str] = {}
@@ -284,12 +288,14 @@ def _check_members(directory: Directory, revoked: frozenset[str]) -> None:
         if member.weight < 1:
             raise InvalidField("must be at least 1", field=f"{field}.weight", value=member.weight)
         if not member.keys:
-            raise InvalidField("must hold at least one key", field=f"{field}.keys", remedy="or remove the member")
+            raise InvalidField(
+                "must contain at least one key", field=f"{field}.keys", remedy="add a key or remove the member"
+            )
         for position, key in enumerate(member.keys):
             _check_key(key, f"{field}.keys[{position}]", revoked)
             _check_unique(key_ids, key.key_id, f"{field}.keys[{position}].key_id")
     if total_weight(directory) > _MAX_TOTAL_WEIGHT:
-        raise InvalidField("the weights together must fit 63 bits", field="members")
+        raise InvalidField("the total weight must fit in 63 bits", field="members")
 
 
 def _check_governance_keys(directory: Directory, revoked: frozenset[str]) -> None:
@@ -298,7 +304,7 @@ def _check_governance_keys(directory: Directory, revoked: frozenset[str]) -> Non
         _check_key(key, f"governance[{index}]", revoked)
         _check_unique(key_ids, key.key_id, f"governance[{index}].key_id")
     if not 1 <= directory.governance_threshold <= len(directory.governance):
-        problem = f"must be 1 to the number of governance keys ({len(directory.governance)})"
+        problem = f"must be between 1 and the number of governance keys ({len(directory.governance)})"
         raise InvalidField(problem, field="governance_threshold", value=directory.governance_threshold)
 
 
@@ -308,7 +314,7 @@ def _check_key(key: KeyEntry, field: str, revoked: frozenset[str]) -> None:
     if key.key_id != key_id_of(key.public_key):
         raise InvalidField("is not the id of its public key", field=f"{field}.key_id", value=key.key_id)
     if key.key_id in revoked:
-        raise KeyRevoked("is revoked by the same epoch", field=f"{field}.key_id", value=key.key_id)
+        raise KeyRevoked("is also listed as revoked in the same epoch", field=f"{field}.key_id", value=key.key_id)
 
 
 def _check_unique(fields_by_value: dict[str, str], value: str, field: str) -> None:
@@ -343,9 +349,9 @@ def _check_governance(document: Any, directory: Directory, revoked_key_ids: Coll
     if count < directory.governance_threshold:
         listed = {key.key_id for key in directory.governance}
         if sum(1 for item in document.signatures if item.key_id in listed) >= directory.governance_threshold:
-            raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
-        needed = f"{directory.governance_threshold} signatures of governance keys of epoch {directory.epoch}"
-        raise Unauthorized(f"needs {needed}, has {count}", field="signatures", reason=UNSIGNED)
+            raise KeyRevoked("were made with governance keys that have been revoked", field="signatures")
+        needed = f"{directory.governance_threshold} signatures from the governance keys of epoch {directory.epoch}"
+        raise Unauthorized(f"the document needs {needed}, but has {count}", field="signatures", reason=UNSIGNED)
 
 
 # Building the directory of the next epoch, which governance then signs.

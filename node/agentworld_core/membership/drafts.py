@@ -138,7 +138,10 @@ class Draft:
                 dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._signer_groups() for key in keys)
             )
             raise Unauthorized(
-                f"may not sign {self.title}", field="key", value=signer.key_id, remedy=f"use the key of {allowed_names}"
+                f"is not allowed to sign {self.title}",
+                field="key",
+                value=signer.key_id,
+                remedy=f"use the key of {allowed_names}",
             )
         if self.is_final:
             return self
@@ -240,7 +243,7 @@ class Draft:
         if isinstance(document, Genesis):
             return [(document.directory.governance, document.directory.governance_threshold)]
         if current is None:
-            raise InvalidField("has no directory in force", field=self.file_name)
+            raise InvalidField("does not include the active membership directory", field=self.file_name)
         if isinstance(document, Revocation):
             # A key may sign its own revocation.
             revoked = [key_id for key_id in self.revoked if key_id != document.key_id]
@@ -312,10 +315,10 @@ def read_draft(data: bytes, *, file: str) -> Draft:
     try:
         content = decode_value(data)
         if not isinstance(content, dict):
-            raise InvalidField("is no map")
+            raise InvalidField("the content is not a map")
         kind = schema_table().get(schema_number(content["document"]) or 0)
         if kind not in (Directory, Revocation, Genesis):
-            raise InvalidField("holds another document")
+            raise InvalidField("the content is not a membership directory, a revocation or a genesis")
         draft = Draft(
             document=decode(kind, content["document"]),
             current=decode(Directory, content["current"]) if content["current"] else None,
@@ -327,8 +330,8 @@ def read_draft(data: bytes, *, file: str) -> Draft:
             check_proposal(draft.current, draft.document)
         return dataclasses.replace(draft.verified(), names=_signed_names(draft))
     except (AgentWorldError, LookupError, TypeError, ValueError, AttributeError) as error:
-        remedy = "give one that `agentworld governance prepare` wrote, or that waits for signatures"
-        raise InvalidField(f"is no document to sign: {error}", field=file, remedy=remedy) from error
+        remedy = "use a file from `agentworld governance prepare`, or a draft that is waiting for signatures"
+        raise InvalidField(f"is not a valid draft: {error}", field=file, remedy=remedy) from error
 
 
 def same_document(first: Draft, second: Draft) -> bool:

@@ -108,7 +108,7 @@ def check_party_limits(directory: Directory) -> None:
     """
     by_party, keys = members_by_party(directory), governance_keys(directory)
     if not by_party or "" in by_party:
-        raise InvalidField("must all belong to a party", field="members", remedy="admit a party by its card")
+        raise InvalidField("must all belong to a party", field="members", remedy="use a party's card to admit it")
     listed_key_ids = [
         key.key_id for key in (*directory.governance, *(key for m in directory.members for key in m.keys))
     ]
@@ -119,12 +119,14 @@ def check_party_limits(directory: Directory) -> None:
         or any(governance_of(member) != keys[party] for party, members in by_party.items() for member in members)
         or sorted(governance_key_ids) != sorted(key_id for key_id in keys.values() if key_id not in revoked)
     ):
-        problem = "must have one key of each party and no other, and no key may serve twice"
-        raise InvalidField(problem, field="governance", remedy="admit a party by its card")
+        problem = "must contain exactly one key for each party, and no key may be used twice"
+        raise InvalidField(problem, field="governance", remedy="use a party's card to admit it")
     for party, weight in _party_weights(by_party).items():
         if weight >= quorum_weight(directory):
-            problem = f"{party} would have {weight} of {total_weight(directory)} votes, and decide alone"
-            raise InvalidField(problem, field="members", remedy="give it fewer validators, or take in more parties")
+            problem = f"{party} would have {weight} of {total_weight(directory)} votes, enough to commit blocks alone"
+            raise InvalidField(
+                problem, field="members", remedy="give this party fewer validators, or admit more parties"
+            )
     if not 2 <= directory.governance_threshold <= len(governance_key_ids):
         problem = f"must be 2 to {len(governance_key_ids)}: no party may change the members alone"
         raise InvalidField(problem, field="--threshold", value=directory.governance_threshold)
@@ -140,16 +142,25 @@ def risk_warnings(directory: Directory) -> Iterator[str]:
     if indispensable:
         remedy = "give each party less than a third of the votes"
         if len(weights) < RECOMMENDED_PARTIES:
-            remedy = f"take in {'a fourth party' if len(weights) == 3 else 'two more parties'}, if only as witness"
-        yield f"the world stops while {' or '.join(indispensable)} is away, or wants it to: {remedy}"
+            remedy = f"admit {'a fourth party' if len(weights) == 3 else 'two more parties'}, even if only as a witness"
+        yield f"the world stops while {' or '.join(indispensable)} is unreachable or refuses to vote: {remedy}"
     addresses = list(addresses_of(directory).values())
     if duplicate := next((address for address in addresses if addresses.count(address) > 1), None):
-        yield f"several validators have the address {duplicate}, where one at most is reached: give each its own"
+        yield (
+            f"several validators have the address {duplicate}, so at most one of them is reachable: "
+            "give each validator its own address"
+        )
     yield from _invalid_addresses(addresses_of(directory)).values()
     if weights and directory.fault_model == CRASH:
-        yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
+        yield (
+            f"with the fault model {CRASH}, a single malicious party can cause two different blocks to be committed "
+            "at the same height"
+        )
     if weights and directory.governance_threshold >= len(directory.governance):
-        yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
+        yield (
+            "all parties must sign membership changes: if one party loses its governance key or refuses to sign, "
+            "the membership can never change again"
+        )
 
 
 def address_scope_warnings(directory: Directory) -> Iterator[str]:
@@ -190,7 +201,9 @@ def removal_changes(current: Directory, names: Collection[str]) -> DirectoryChan
     for name in names:
         if not any(name in (member.member_id, party_of(member)) for member in current.members):
             valid_names = ", ".join([*members_by_party(current), *(member.member_id for member in current.members)])
-            raise NotFound("is no party and no member", field="NAME", value=name, remedy=f"use one of {valid_names}")
+            raise NotFound(
+                "is neither a party nor a member", field="NAME", value=name, remedy=f"use one of {valid_names}"
+            )
     members = [item for item in current.members if item.member_id not in names and party_of(item) not in names]
     remaining_key_ids = {governance_of(member) for member in members}
     removed_key_ids = {governance_of(member) for member in current.members} - remaining_key_ids

@@ -66,7 +66,7 @@ class Card:
         """Raise InvalidField unless all validators belong to one party, and every listed key has signed the card."""
         owners = {(party_of(member), governance_of(member)) for member in self.members}
         if not self.members or not self.party or owners != {(self.party, key_id_of(self.governance.public_key))}:
-            raise InvalidField("its validators are not those of one party")
+            raise InvalidField("its validators do not all belong to the same party")
         verified_keys = [
             key for key, signature in self.signatures if verify_bytes(key, signature, self._signed_bytes())
         ]
@@ -75,7 +75,7 @@ class Card:
         if any(key.public_key not in verified_keys for key in keys) or not identities <= set(
             map(peer_id_of, verified_keys)
         ):
-            raise InvalidField("a key that it names has not signed it")
+            raise InvalidField("it is not signed by every key that it lists")
 
     def _content(self) -> list[Value]:
         return [encode(self.governance), [encode(member) for member in self.members]]
@@ -98,8 +98,10 @@ def read_card(text: str, *, field: str) -> Card:
         )
         card.check()
     except _PARSE_ERRORS as error:
-        remedy = "give exactly one complete card: the file that `agentworld card` writes, or status.card of the World"
-        raise InvalidField(f"is no card: {error}", field=field, remedy=remedy) from error
+        remedy = (
+            "provide exactly one complete card: the file that `agentworld card` writes, or status.card of the World"
+        )
+        raise InvalidField(f"is not a valid card: {error}", field=field, remedy=remedy) from error
     return card
 
 
@@ -127,15 +129,15 @@ def read_invitation(text: str, *, field: str) -> Invitation:
     try:
         world_id, genesis_hash, peers = _decode_token(INVITATION, text)
         if not isinstance(peers, list) or not all(re.fullmatch(ADDRESS_PATTERN, peer) for peer in peers):
-            raise InvalidField("it has a wrong address")
+            raise InvalidField("it contains an invalid address")
         return Invitation(
             world_id=check_id(world_id, field="world"),
             genesis_hash=check_hash(genesis_hash.hex(), field="hash"),
             peers=peers,
         )
     except _PARSE_ERRORS as error:
-        remedy = "ask for all of the line that `agentworld invite` prints"
-        raise InvalidField(f"is no invitation: {error}", field=field, remedy=remedy) from error
+        remedy = "ask the sender for the complete line that `agentworld invite` prints"
+        raise InvalidField(f"is not a valid invitation: {error}", field=field, remedy=remedy) from error
 
 
 def _encode_token(prefix: str, value: Value) -> str:
@@ -154,7 +156,7 @@ def _decode_token(prefix: str, text: str) -> Any:
     letters, piece_ends = "".join(pieces), list(itertools.accumulate(map(len, pieces)))
     matches = list(itertools.islice(re.finditer(f"{prefix}(?=([a-z2-7]*))", letters), _MAX_WORDS))
     if not matches:
-        raise InvalidField(f"it has no word that starts with {prefix}")
+        raise InvalidField(f"it contains no word that starts with {prefix}")
     words: dict[str, bytes] = {}
     damaged = []
     for match in matches:
@@ -165,10 +167,10 @@ def _decode_token(prefix: str, text: str) -> Any:
         elif lengths and lengths[0] >= _MIN_DAMAGED_LETTERS:
             damaged.append(match[1][: lengths[0]])
     if len(words) > 1:
-        raise InvalidField(f"it has several different words that start with {prefix}")
+        raise InvalidField(f"it contains several different words that start with {prefix}")
     # A reply may have a damaged card above an intact quoted one. Taking the quoted card would name the wrong party.
     if not words or not all(word.startswith(start) for word in words for start in damaged):
-        raise InvalidField("a part of it is missing or changed")
+        raise InvalidField("it is truncated or has been modified")
     return decode_value(next(iter(words.values())))
 
 

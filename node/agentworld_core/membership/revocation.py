@@ -36,14 +36,14 @@ def check_revocation(
     ``forced``. Otherwise two nodes could disagree forever about which keys are revoked.
     """
     if statement.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=statement.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=statement.world_id)
     if revoked_key(statement) not in directory.revoked:
         other_revoked_ids = [key_id for key_id in revoked_key_ids if key_id != statement.key_id]
         check_threshold(statement, directory, revoked_key_ids=other_revoked_ids)
     if not forced:
         if len(revoked_key_ids) >= MAX_REVOKED:
-            problem = f"is one more than the {MAX_REVOKED} revoked keys that a directory holds"
-            remedy = "replace the key instead: then nothing trusts it either"
+            problem = f"cannot be revoked: the membership directory has reached its limit of {MAX_REVOKED} revoked keys"
+            remedy = "rotate the key instead, so that the old key is no longer trusted"
             raise StateMismatch(problem, field="key_id", value=statement.key_id, remedy=remedy)
         check_governance_remains(directory, statement.key_id, revoked_key_ids=revoked_key_ids)
 
@@ -56,7 +56,8 @@ def check_governance_remains(directory: Directory, key_id: str, *, revoked_key_i
     remaining = len(usable) - 1
     if remaining < directory.governance_threshold:
         raise StateMismatch(
-            f"would leave {remaining} usable governance keys of the {directory.governance_threshold} that must sign",
+            f"revoking it would leave {remaining} usable governance keys, "
+            f"but {directory.governance_threshold} must sign",
             field="key_id",
             value=key_id,
             remedy="rotate the governance key first",

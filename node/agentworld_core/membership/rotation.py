@@ -32,12 +32,12 @@ After that, confirmation by a quorum is enough.
 _MAY_NOT_LEAVE = "may not leave"
 _WAIT_MESSAGES = {
     "NotAMember": "{names} is not a member",
-    "DirectoryPending": "the list of members that trusts it is on its way",
-    "AnotherChangePending": "another change of the members is on its way",
+    "DirectoryPending": "the membership directory that lists the key is not active yet",
+    "AnotherChangePending": "another membership change is in progress",
     "NodesToConfirm": "{names} must confirm the new key",
     "SignerToSwitch": "{names} must sign with the new key",
     "Overlap": "the old key stays trusted until {until}",
-    "NotAdmitted": "the other parties have yet to admit {names}",
+    "NotAdmitted": "the other parties have not admitted {names} yet",
     "JoiningToSync": "{names} must catch up before joining",
 }
 

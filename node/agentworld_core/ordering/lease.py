@@ -283,7 +283,7 @@ class Readiness:
 def check_has_lease(parameters: Parameters) -> None:
     """Raise Unsupported if the world has no sequencer lease, because its validators propose round-robin."""
     if parameters.leaseless:
-        raise Unsupported("this world has no writer lease to hand over: its validators propose in turn")
+        raise Unsupported("this world has no leader to transfer: its validators take turns proposing blocks")
 
 
 def check_transfer(
@@ -295,12 +295,12 @@ def check_transfer(
     it expires within the next ten minutes. ``now_ms`` is Unix time.
     """
     if request.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=request.world_id)
+        raise WrongWorld("does not match this world", field="world_id", value=request.world_id)
     check_threshold(request, directory, revoked_key_ids=revoked_key_ids)
     if not now_ms < request.expires_at_ms <= now_ms + MAX_TRANSFER_VALIDITY_MS:
-        remedy = "sign it again, and see that the clocks are right"
+        remedy = "check that the clocks are synchronized, and sign the request again"
         raise InvalidField(
-            "is over, or too far ahead", field="expires_at_ms", value=request.expires_at_ms, remedy=remedy
+            "is in the past or too far in the future", field="expires_at_ms", value=request.expires_at_ms, remedy=remedy
         )
     if find_member(directory, request.target_id) is None:
         member_ids = ", ".join(member.member_id for member in directory.members[:8])
@@ -312,10 +312,14 @@ def check_transfer(
 def check_term(request: WriterTransfer, writer: Writer) -> None:
     """Raise StateMismatch unless there is a sequencer, and its term is the one that the transfer request names."""
     if writer.holder_id is None:
-        raise StateMismatch("there is no writer now", field="term", value=request.term, remedy="wait for one")
+        raise StateMismatch(
+            "there is currently no leader", field="term", value=request.term, remedy="wait until a leader is elected"
+        )
     if request.term != writer.term:
-        detail = f"the writer is {writer.holder_id} by now, in term {writer.term}"
-        raise StateMismatch(detail, field="term", value=request.term, remedy="sign it again if that is still wanted")
+        detail = f"is outdated: the leader is now {writer.holder_id}, in term {writer.term}"
+        raise StateMismatch(
+            detail, field="term", value=request.term, remedy="if you still want the transfer, sign a new request"
+        )
 
 
 # Conversion between the lease record and a Kubernetes ``coordination.k8s.io`` Lease object.

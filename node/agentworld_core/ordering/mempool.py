@@ -77,7 +77,7 @@ class NonceContested(NonceUsed):
     """
 
     def __init__(self, nonce: int, *, waiting: str):
-        super().__init__("another action of the actor waits under this nonce", field="nonce", value=nonce)
+        super().__init__("is already used by another pending action of this actor", field="nonce", value=nonce)
         self.waiting = waiting
 
     def as_dict(self) -> dict[str, object]:
@@ -232,7 +232,7 @@ class Mempool:
             return existing
         size = len(encode(action))
         if size > self.batch_limits.max_bytes:
-            detail = f"{size} bytes exceed the {self.batch_limits.max_bytes} bytes of a whole batch"
+            detail = f"{size} bytes exceed the batch size limit of {self.batch_limits.max_bytes} bytes"
             raise TooLarge(detail, field="payload_cbor")
         actors = self._actors.get(action.actor_id) or {}
         actor = actors.get(action.public_key) or _Actor()
@@ -240,12 +240,12 @@ class Mempool:
             raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
         limit_factor = FORWARDED_LIMIT_FACTOR if forwarded else 1
         if len(actor.nonces) >= self.limits.max_per_actor * limit_factor:
-            detail = f"the actor has {len(actor.nonces)} actions waiting, the most it may have"
+            detail = f"the actor has reached its limit of {len(actor.nonces)} pending actions"
             raise ActorLimit(
                 detail,
                 field="actor_id",
                 value=action.actor_id,
-                remedy="wait until some are committed",
+                remedy="wait until some of them are committed",
                 retry_after_ms=RETRY_AFTER_MS,
             )
         key = self._keys.get(action.public_key)
@@ -324,24 +324,24 @@ class Mempool:
             limits.max_bytes, light_sender=sender.bytes < LIGHT_BYTES, light_client=client.bytes < LIGHT_BYTES
         )
         if len(self) >= limits.max_actions or self.bytes + size > limits.max_bytes:
-            detail = f"{len(self)} actions are waiting, the most there may be"
+            detail = f"the mempool is full: {len(self)} actions are pending"
             raise Busy(detail, remedy="try again later", retry_after_ms=RETRY_AFTER_MS)
         if len(self) >= max_actions or self.bytes + size > max_bytes:
-            raise _reserved_error(f"{len(self)} actions are waiting")
+            raise _reserved_error(f"{len(self)} actions are pending")
         if not entry.source or not limits.max_per_source:
             return
         source_count = self._sources.get(entry.source, 0)
         if source_count >= limits.max_per_source:
-            detail = f"{source_count} actions from the same place are waiting, the most there may be"
-            remedy = "try again when some are committed, or through another node"
+            detail = f"{source_count} actions from the same source are pending, which is the limit"
+            remedy = "try again when some of them are committed, or use another node"
             raise Busy(detail, remedy=remedy, retry_after_ms=RETRY_AFTER_MS)
         # An address is a single client, so only a peer has other clients to reserve room for.
         light_client = light_client or not forwarded
         if source_count >= _usable_limit(limits.max_per_source, light_sender=light_sender, light_client=light_client):
-            raise _reserved_error(f"{source_count} actions from the same place are waiting")
+            raise _reserved_error(f"{source_count} actions from the same source are pending")
         # One key could otherwise avoid the limit of a source by sending from many addresses.
         if sender.count >= max(limits.max_per_source, limits.max_actions // 2):
-            raise _reserved_error(f"{sender.count} actions of the same sender are waiting")
+            raise _reserved_error(f"{sender.count} actions from the same sender are pending")
 
     def _find_queues(self, entry: PendingAction) -> tuple[Queue, Queue]:
         """Return the scheduling queues of an action's sender and client, or empty queues if they have no actions."""
@@ -519,8 +519,8 @@ def _usable_limit(limit: int, *, light_sender: bool, light_client: bool) -> int:
 
 
 def _reserved_error(cause: str) -> Busy:
-    message = f"{cause}, and the remaining room is reserved for senders with few waiting actions"
-    return Busy(message, remedy="try again when some are committed", retry_after_ms=RETRY_AFTER_MS)
+    message = f"{cause}, and the remaining capacity is reserved for senders with few pending actions"
+    return Busy(message, remedy="try again when some of them are committed", retry_after_ms=RETRY_AFTER_MS)
 
 
 # Batches: the ordered actions of one block.

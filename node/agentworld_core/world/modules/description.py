@@ -1,4 +1,7 @@
-"""Validate a module's JSON description of its actions and events, and embed it in the code (docs/reference/modules.md)."""
+"""Validate a module's JSON description of its actions and events, and embed it in the code.
+
+The format is described in docs/reference/modules.md.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,7 @@ def _check_field(value: Value, field: str) -> None:
         if type_name in _ITEM_KEYWORDS:
             keywords[_ITEM_KEYWORDS[type_name]] = _MAP
     elif isinstance(value, dict) and "type" in value:
-        remedy = f'use {", ".join(TYPES)}, or such as ["string", "null"]'
+        remedy = f'use {", ".join(TYPES)}, or a nullable type such as ["string", "null"]'
         raise InvalidField("no payload has this type", field=f"{field}.type", value=value["type"], remedy=remedy)
     schema = _check_keywords(value, field, keywords)
     min_keyword, max_keyword = TYPES[type_name][2:4] if isinstance(type_name, str) and type_name in TYPES else ("", "")
@@ -127,12 +130,14 @@ def embed_description(code: bytes, manifest: dict[str, Any], text: bytes, *, fil
             expect_kind_pattern(kind, f"{file}.{part}.{kind}")
             parse_payload_schema(schema, f"{file}.{part}.{kind}")
             if part == "actions" and not any(kind_matches(pattern, kind) for pattern in kinds):
-                remedy = f"its manifest names {', '.join(kinds) or 'none'}"
+                remedy = f"the module's manifest subscribes to: {', '.join(kinds) or 'none'}"
                 raise InvalidField("is no action of the module", field=f"{file}.actions", value=kind, remedy=remedy)
     check_structure(code)
     code = code.removesuffix(_encode_section(custom_section(code, DESCRIPTION)))
     if custom_section(code, DESCRIPTION):
-        raise InvalidField("the code has a description from elsewhere", field=file, remedy="remove one of them")
+        raise InvalidField(
+            "the code has a description from elsewhere", field=file, remedy="remove one of the two descriptions"
+        )
     code += _encode_section(json.dumps(description, ensure_ascii=False, separators=(",", ":")).encode())
     return code, {**manifest, "wasm_hash": content_id(code)}
 

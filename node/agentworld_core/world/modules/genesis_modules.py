@@ -57,7 +57,7 @@ def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, i
     for index, module in enumerate(modules):
         manifest = check_module(module, f"{field}[{index}]", inherited=inherited)
         if manifest.module_id <= previous_id:
-            message = f"must come after {previous_id}: modules stand once, in order of their ids"
+            message = f"must come after {previous_id}: modules must be unique and sorted by id"
             raise InvalidField(message, field=f"{field}[{index}].module_id", value=manifest.module_id)
         previous_id = manifest.module_id
 
@@ -70,7 +70,7 @@ def check_size(modules: Sequence[GenesisModule], field: str) -> None:
             f"the modules of a genesis may have {MAX_GENESIS_MODULE_BYTES} bytes together",
             field=field,
             value=f"{size} bytes",
-            remedy="strip debug sections, or bring the largest in by a proposal: agentworld module publish",
+            remedy="strip debug sections, or add the largest module later with `agentworld module publish`",
         )
 
 
@@ -90,7 +90,7 @@ def check_module(
             f"the code has {actual}",
             field=f"{field}.wasm_hash",
             value=manifest.wasm_hash,
-            remedy="give the code that the manifest names, or the manifest of this code",
+            remedy="use a manifest and a .wasm file from the same build",
         )
     _check_code(module.code, manifest, field, sandbox)
     _check_with_dry_run(module, manifest, field, inherited or Tree.empty())
@@ -165,7 +165,7 @@ def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sand
             f"is no module that a world takes: {error.message}",
             field=f"{field}.code" + (f".{error.field}" if error.field else ""),
             value=error.value,
-            remedy=error.remedy or "see docs/reference/modules.md, and try agentworld module check",
+            remedy=error.remedy or "see docs/reference/modules.md, and run `agentworld module check`",
         ) from error
 
 
@@ -186,6 +186,6 @@ def _check_with_dry_run(module: GenesisModule, manifest: ModuleManifest, field: 
 
 
 _REMEDIES = {
-    CAPS_DENIED: "bring the module in by a proposal, after the capability has been granted in the running world",
-    VERSION_CONFLICT: "give the module another version",
+    CAPS_DENIED: "grant the capability in the running world first, then add the module with a proposal",
+    VERSION_CONFLICT: "change the module's version",
 }

@@ -269,7 +269,7 @@ def _dry_run_proposal(context: GovernanceContext, _action: ActionEnvelope, paylo
     _require_base_manifest(context, record.base)
     changes = _read_changes(context, number)
     if context.sandbox is None and (changes.register or changes.upgrade):
-        raise SandboxMissing("a proposal brings code that this node cannot check", field="proposal", value=number)
+        raise SandboxMissing("this node has no sandbox to check the code in a proposal", field="proposal", value=number)
     parties = sorted(context.parties.values())
     report = DryRun(
         draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick, parties=parties

@@ -32,12 +32,14 @@ def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
         return
     code = read_artifact(StateDraft(tree), module.wasm_hash)
     if code is None:
-        raise SandboxFault("the state lacks the code of an active module", field="artifact", value=module.wasm_hash)
+        raise SandboxFault(
+            "the code of an active module is missing from the state", field="artifact", value=module.wasm_hash
+        )
     try:
         sandbox.load(module.wasm_hash, code)
     except (InvalidModule, HashMismatch) as error:
         # The code passed this check when it was registered, so this node's sandbox differs from that of the other
         # nodes. That is a fault of this node, and must not be recorded as a failed call.
         raise SandboxFault(
-            f"the sandbox refuses the code of an active module: {error}", field="artifact", value=module.wasm_hash
+            f"the sandbox rejected the code of an active module: {error}", field="artifact", value=module.wasm_hash
         ) from error

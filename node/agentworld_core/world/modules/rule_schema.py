@@ -17,7 +17,7 @@ from agentworld_core.world.payloads import TYPES, fits, meaning
 _JSON_TYPE_NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
 _LIMIT_KEYWORDS = {name: limits for name, (_, _, *limits, _, _) in TYPES.items() if all(limits)}
 _SUPPORTED_TYPES_REMEDY = (
-    'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "what for"]'
+    'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "description"]'
 )
 _FIXED_PARAMETERS = 2
 """An action rule's first two parameters are the state and the action. The remaining parameters are payload fields."""
@@ -87,19 +87,22 @@ class Signatures:
             if "enum" in schema or schema.get("type", "object") != "object":
                 remedy = f"write {rule.name}(state, action, {parameter.arg}: …)"
                 raise script_error(
-                    self._name, parameter.lineno, f"{parameter.arg} stands where the action is given", remedy
+                    self._name,
+                    parameter.lineno,
+                    f"{parameter.arg} is the second parameter, which receives the action and not a payload field",
+                    remedy,
                 )
         fields = [*positional[_FIXED_PARAMETERS:], *arguments.kwonlyargs]
         has_types = any(parameter.annotation for parameter in fields)
         for parameter in fields:
             if parameter.annotation is None and (has_types or parameter.arg not in defaults):
-                remedy = f"write {parameter.arg}: int, say, for a field of the payload"
-                raise script_error(self._name, parameter.lineno, f"{parameter.arg} has no type", remedy)
+                remedy = f"annotate each payload field, for example {parameter.arg}: int"
+                raise script_error(self._name, parameter.lineno, f"{parameter.arg} has no type annotation", remedy)
         if not has_types:
             return None
         for unsupported in (arguments.vararg, arguments.kwarg, *arguments.posonlyargs[_FIXED_PARAMETERS:]):
             if unsupported:
-                remedy = "name each field, such as nets: int"
+                remedy = "declare each field as a named parameter, for example nets: int"
                 raise script_error(
                     self._name, unsupported.lineno, f"{unsupported.arg} cannot be a field of the payload", remedy
                 )
@@ -132,7 +135,7 @@ class Signatures:
             raise script_error(self._name, field.lineno, f"{field.arg}: {error}", _SUPPORTED_TYPES_REMEDY) from None
         if not is_valid:
             message = f"the default of {field.arg} must be {meaning(schema)}, not {schema['default']!r}"
-            raise script_error(self._name, field.lineno, message, "correct the default, or the type")
+            raise script_error(self._name, field.lineno, message, "correct the default or the type")
         return schema
 
     def _type_schema(self, annotation: ast.expr) -> dict[str, Any]:
@@ -163,20 +166,20 @@ class Signatures:
                 for item in metadata:
                     schema |= self._metadata_schema(item, schema)
             case _:
-                raise ValueError(f"no payload has a {ast.unparse(annotation)}")
+                raise ValueError(f"payloads do not support the type {ast.unparse(annotation)}")
         return schema
 
     def _metadata_schema(self, item: ast.expr, schema: dict[str, Any]) -> dict[str, Any]:
         """Return the schema keywords for one metadata item of ``Annotated``: a ``range`` or a description string."""
         if not isinstance(item, ast.Call) or ast.unparse(item.func) != "range":
             if not isinstance(description := self._evaluate(item), str):
-                raise ValueError(f"{ast.unparse(item)} is neither a range nor a sentence")
+                raise ValueError(f"{ast.unparse(item)} is neither a range nor a description string")
             return {"description": description}
         limits = range(*map(self._evaluate, item.args))
         name = schema.get("type")
         kind = name[0] if isinstance(name, list) else name
         if not limits or limits.step != 1 or kind not in _LIMIT_KEYWORDS:
-            raise ValueError(f"{ast.unparse(item)} is no limit for it")
+            raise ValueError(f"{ast.unparse(item)} is not a valid limit for this type")
         return dict(zip(_LIMIT_KEYWORDS[kind], (limits[0], limits[-1]), strict=True))
 
     def _evaluate(self, expression: ast.expr) -> Any:
@@ -189,7 +192,7 @@ class Signatures:
         try:
             return ast.literal_eval(expression)
         except ValueError:
-            raise ValueError(f"{ast.unparse(expression)} must be written out") from None
+            raise ValueError(f"{ast.unparse(expression)} must be a literal or a top-level constant") from None
 
 
 def _optional_type(annotation: ast.expr) -> ast.expr | None:
