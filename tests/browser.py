@@ -94,12 +94,16 @@ class Page(ABC):
         assert "error" not in response, response
         return response["result"]
 
-    async def shows(self, selector: str, text: str) -> None:
-        """Wait until a visible element matches the selector and contains the text."""
+    async def shows(self, selector: str, *texts: str) -> None:
+        """Wait until a visible element matches the selector and contains all the texts.
+
+        Select by id, role or data attribute, and pass only names and numbers, so that rewording does not break tests.
+        """
         visible = f"[...document.querySelectorAll({json.dumps(selector)})].filter((one) => one.checkVisibility())"
-        script = f"{visible}.some((one) => one.innerText.replace(/\\s+/g, ' ').includes({json.dumps(text)}))"
+        has_texts = f"{json.dumps(texts)}.every((text) => one.innerText.replace(/\\s+/g, ' ').includes(text))"
+        script = f"{visible}.some((one) => {has_texts})"
         try:
-            await until(lambda: self.run(script), f"{selector} has the text {text!r}")
+            await until(lambda: self.run(script), f"{selector} is visible and has the texts {texts}")
         except AssertionError:
             print(await self.run("document.body.innerText"), self.problems)
             raise

@@ -77,10 +77,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: a, agentworld_dev_world: w}
             exp_annotations:
-              summary: World a/w commits no block although one is due.
+              summary: World a/w has stopped committing blocks.
               description: >-
-                Run `kubectl describe aw w -n a`. The condition Moving says what the validators wait for and what to do.
-                No committed action is lost.
+                Run `kubectl describe aw w -n a`. The Moving condition explains why the validators are waiting, and how
+                to fix it. No committed action is lost.
 
   - name: equivocation evidence raises an alert for a day, even if the pods are replaced
     interval: 10m

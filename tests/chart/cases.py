@@ -6,22 +6,57 @@ import copy
 from dataclasses import dataclass
 from typing import Any
 
+from tests.chart.crd import rules, schema
+
 KEY_A = "0123456789abcdef0123456789abcdef"
 KEY_B = "fedcba9876543210fedcba9876543210"
 HASH = "ab" * 32
 
 
 @dataclass(frozen=True)
+class Rule:
+    """Identifies a CEL rule by a fragment of its expression and, if that is ambiguous, by the field that declares it.
+
+    A fragment that starts with ``^`` must be at the start of the expression.
+    """
+
+    fragment: str
+    at: str | None = None
+
+
+def format_of(path: str) -> Rule:
+    return Rule("^self.matches(", at=path)
+
+
+def immutable(path: str) -> Rule:
+    return Rule("self == oldSelf", at=path)
+
+
+@dataclass(frozen=True)
 class Case:
     """A manifest to create, or to apply as an update of ``before``.
 
-    ``says`` is a fragment of the expected error. It is empty if the manifest must be accepted.
+    ``violates`` is the CEL rule that must reject it, or the path of the field that the error must name. It is empty if
+    the manifest must be accepted.
     """
 
     name: str
     manifest: dict[str, Any]
-    says: str = ""
+    violates: Rule | str = ""
     before: dict[str, Any] | None = None
+
+    @property
+    def expected_error(self) -> str:
+        """The text that the API server's error must contain: the message of the rule, or the path of the field."""
+        if isinstance(self.violates, str):
+            return self.violates
+        messages = {
+            rule["message"]
+            for path, rule in rules(schema(self.manifest["kind"]))
+            if self.violates.at in (None, path) and self.violates.fragment in f"^{rule['rule']}"
+        }
+        assert len(messages) == 1, f"{self.violates} must identify one message, and matches {messages}"
+        return messages.pop()
 
 
 def nested(path: str, value: Any) -> dict[str, Any]:
@@ -121,30 +156,33 @@ WORLDS_ACCEPTED = [
 ]  # fmt: skip
 
 WORLDS_REFUSED = [
-    Case("name begins with a digit", world(name="2026"), "begins with a letter"),
-    Case("name is too long", world(name="a" * 53), "1 to 52"),
-    Case("name has a dot", world(name="a.b"), "1 to 52 lower-case letters"),
+    Case("name begins with a digit", world(name="2026"), Rule("metadata.name.matches")),
+    Case("name is too long", world(name="a" * 53), Rule("metadata.name.matches")),
+    Case("name has a dot", world(name="a.b"), Rule("metadata.name.matches")),
     Case("world id has capitals", world("worldId", "Aurora"), "spec.worldId"),
-    Case("world id changes", world("worldId", "b"), "worldId cannot be changed", before=world("worldId", "a")),
-    Case("world id appears", world("worldId", "b"), "worldId cannot be changed", before=world()),
-    Case("world id goes away", world(), "worldId cannot be changed", before=world("worldId", "b")),
-    Case("a world becomes a party", stored({"join": PINNED}), "join cannot be", before=stored({}, genesisHash=HASH)),
-    Case("a party becomes a world", stored({}), "join cannot be", before=PARTY),
-    Case("a party forgets its world", stored({"join": {}}), "join cannot be", before=PARTY),
-    Case("a party changes worlds", stored({"join": {"genesisHash": "cd" * 32}}), "join cannot be", before=PARTY),
-    Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), "a party makes no genesis"),
-    Case("a state limit in version 3", world("genesis", {"rules": 3, "maxStateBytes": 2**30}), "maxStateBytes needs"),
-    Case("a party goes back", world("join", PINNED, restore={"height": 5}), "one party cannot take"),
-    Case("a party with new keys", world("join", PINNED, restore={"newKeys": True}), "one party cannot take"),
+    Case("world id changes", world("worldId", "b"), Rule("oldSelf.spec.worldId"), before=world("worldId", "a")),
+    Case("world id appears", world("worldId", "b"), Rule("oldSelf.spec.worldId"), before=world()),
+    Case("world id goes away", world(), Rule("oldSelf.spec.worldId"), before=world("worldId", "b")),
+    Case("a world becomes a party", stored({"join": PINNED}),
+         Rule("oldSelf.spec.join"), before=stored({}, genesisHash=HASH)),
+    Case("a party becomes a world", stored({}), Rule("oldSelf.spec.join"), before=PARTY),
+    Case("a party forgets its world", stored({"join": {}}), Rule("oldSelf.spec.join"), before=PARTY),
+    Case("a party changes worlds", stored({"join": {"genesisHash": "cd" * 32}}),
+         Rule("oldSelf.spec.join"), before=PARTY),
+    Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), Rule("has(self.spec.genesis.beat)")),
+    Case("a state limit in version 3", world("genesis", {"rules": 3, "maxStateBytes": 2**30}),
+         Rule("self.maxStateBytes")),
+    Case("a party goes back", world("join", PINNED, restore={"height": 5}), Rule("self.spec.restore.newKeys")),
+    Case("a party with new keys", world("join", PINNED, restore={"newKeys": True}), Rule("self.spec.restore.newKeys")),
     Case("an address without a port", world("join.addresses", ["a.example"]), "spec.join.addresses"),
     Case("negative replicas", world("validators.replicas", -1), "spec.validators.replicas"),
     Case("too many replicas", world("validators.replicas", 101), "spec.validators.replicas"),
-    Case("pruning without a bucket", world("storage.pruneToBucket", True), "requires objectStore with a secretRef"),
-    Case("one port for two things", world("observers.service.port", 4001), "port and peerPort are the same"),
+    Case("pruning without a bucket", world("storage.pruneToBucket", True), Rule("self.pruneToBucket")),
+    Case("one port for two things", world("observers.service.port", 4001), Rule("self.port != self.peerPort")),
     Case(
         "a window that never opens",
         world("updateStrategy.window", {"start": "04:00", "end": "04:00"}),
-        "start and end are the same",
+        Rule("self.start != self.end"),
     ),
     Case("a time with seconds", world("updateStrategy.window", {"start": "22:30:00", "end": "04:00"}), "start"),
     Case("replicas as text", world("validators.replicas", "4"), "spec.validators.replicas"),
@@ -155,54 +193,62 @@ WORLDS_REFUSED = [
     Case("duration out of order", world("network.republishInterval", "30s1m"), "spec.network.republishInterval"),
     Case("negative duration", world("network.republishInterval", "-5m"), "spec.network.republishInterval"),
     Case("empty duration", world("network.republishInterval", ""), "spec.network.republishInterval"),
-    Case("duration too short", world("consensus.blockInterval", "1ms"), "must lie between 10ms and 1h"),
-    Case("duration too long", world("replay.interval", "25h"), "must lie between 1s and 24h"),
-    Case("one actor fills the mempool", world("mempool", {"maxActions": 10, "maxPerActor": 11}), "must not exceed"),
+    Case("duration too short", world("consensus.blockInterval", "1ms"),
+         Rule("duration('10ms')", at="spec.consensus.blockInterval")),
+    Case("duration too long", world("replay.interval", "25h"), Rule("duration('24h')", at="spec.replay.interval")),
+    Case("one actor fills the mempool", world("mempool", {"maxActions": 10, "maxPerActor": 11}),
+         Rule("self.maxPerActor")),
     Case("lease as long as the deadline", world("sequencer", {**SEQUENCER, "renewDeadline": "15s"}),
-         "leaseDuration must be longer than renewDeadline"),
+         Rule("duration(self.leaseDuration)")),
     Case("lease shorter than the default deadline", world("sequencer", {"leaseDuration": "9s"}),
-         "leaseDuration must be longer than renewDeadline"),
+         Rule("duration(self.leaseDuration)")),
     Case("deadline exactly 1.2 tries", world("sequencer", {"renewDeadline": "2400ms", "retryPeriod": "2s"}),
-         "renewDeadline must be longer than 1.2 times retryPeriod"),
-    Case("gossip on the HTTP port", world("network.port", 8080), "port of the node's HTTP server"),
+         Rule("duration(self.retryPeriod)")),
+    Case("gossip on the HTTP port", world("network.port", 8080), Rule("self != 8080")),
     Case("privileged port", world("network.port", 80), "spec.network.port"),
     Case("backoff over its maximum", world("revocation.delivery", {"backoff": "10m", "maxBackoff": "5m"}),
-         "backoff must not be longer than maxBackoff"),
-    Case("sink of no kind", sinks({}), "a sink is exactly one of `log: {}`"),
-    Case("sink of an unknown kind", sinks({"pager": {}}), "a sink is exactly one of `log: {}`"),
-    Case("sink of two kinds", sinks({"log": {}, "event": {}}), "a sink is exactly one of `log: {}`"),
+         Rule("duration(self.maxBackoff)")),
+    Case("sink of no kind", sinks({}), Rule("has(self.alertmanager)")),
+    Case("sink of an unknown kind", sinks({"pager": {}}), Rule("has(self.alertmanager)")),
+    Case("sink of two kinds", sinks({"log": {}, "event": {}}), Rule("has(self.alertmanager)")),
     Case("webhook without an address", sinks({"webhook": {}}), "spec.revocation.delivery.sinks[0].webhook.url"),
-    Case("webhook to a file", sinks({"webhook": {"url": "file:///etc/passwd"}}), "must be an http or https URL"),
-    Case("password in an address", sinks({"webhook": {"url": "https://me:pw@a.example"}}), "without credentials"),
+    Case("webhook to a file", sinks({"webhook": {"url": "file:///etc/passwd"}}),
+         format_of("spec.revocation.delivery.sinks[].webhook.url")),
+    Case("password in an address", sinks({"webhook": {"url": "https://me:pw@a.example"}}),
+         format_of("spec.revocation.delivery.sinks[].webhook.url")),
     Case("password in an endpoint", world("storage.objectStore", {"bucket": "abc", "endpoint": "http://a:b@c"}),
-         "without credentials"),
-    Case("threshold over the keys", world("governance", {"keys": ["a"], "threshold": 2}), "threshold exceeds"),
-    Case("threshold over the one made", world("governance.threshold", 2), "threshold exceeds"),
+         format_of("spec.storage.objectStore.endpoint")),
+    Case("threshold over the keys", world("governance", {"keys": ["a"], "threshold": 2}), Rule("self.threshold")),
+    Case("threshold over the one made", world("governance.threshold", 2), Rule("self.threshold")),
     Case("governance key twice", world("governance.keys", ["a", "a"]), "spec.governance.keys"),
-    Case("module from nowhere", world("genesis.modules", [{**MODULE, "artifact": {}}]), "exactly one source"),
-    Case("rules without their state", world("genesis.rules", 2), "are for a world that begins with a state"),
+    Case("module from nowhere", world("genesis.modules", [{**MODULE, "artifact": {}}]), Rule("has(self.blob)")),
+    Case("rules without their state", world("genesis.rules", 2), Rule("has(self.state)")),
     Case("state from two places", world("genesis.state", {
-        "blob": HASH, "configMapKeyRef": {"name": "a", "key": "b"}}), "exactly one source"),
+        "blob": HASH, "configMapKeyRef": {"name": "a", "key": "b"}}), Rule("has(self.blob)")),
     Case("module twice", world("genesis.modules", [{**MODULE, "artifact": {"blob": HASH}}] * 2), "genesis.modules"),
     Case("fraction as a parameter", world("genesis.parameters", {"g": 9.81}), "spec.genesis.parameters"),
-    Case("genesis changes after the start", stored(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
+    Case("genesis changes after the start", stored(nested("genesis.parameters", {"a": 2})),
+         Rule("oldSelf.spec.genesis"),
          before=stored(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "True")])),
-    Case("genesis goes away after the start", stored({}), "genesis cannot be changed",
+    Case("genesis goes away after the start", stored({}), Rule("oldSelf.spec.genesis"),
          before=stored(nested("genesis.parameters", {"a": 1}), genesisHash=HASH)),
-    Case("genesis appears after the start", stored(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
+    Case("genesis appears after the start", stored(nested("genesis.parameters", {"a": 2})),
+         Rule("oldSelf.spec.genesis"),
          before=stored({}, genesisHash=HASH)),
-    Case("volume shrinks", world("validators.template.storage.size", "1Gi"), "a volume cannot shrink", before=world()),
+    Case("volume shrinks", world("validators.template.storage.size", "1Gi"), Rule("quantity(oldSelf."), before=world()),
     Case("size is not a size", world("validators.template.storage.size", "big"), "storage.size"),
     Case("storage class appears", world("validators.template.storage.storageClassName", "fast"),
-         "storage class of a volume cannot be changed", before=world()),
+         Rule("storageClassName"), before=world()),
     Case("storage that was refused is taken back", stored(nested("validators.template.storage.size", "1Gi")),
          before=stored(nested("validators.template.storage", {"size": "2Gi", "storageClassName": "fast"}),
                       conditions=[condition("Degraded", "True")])),
-    Case("our own label", world("validators.template.podLabels", {"agentworld.dev/world": "x"}), "set by the operator"),
-    Case("our own annotation", world("validators.template.podAnnotations", {"agentworld.dev/x": ""}), "set by the op"),
+    Case("our own label", world("validators.template.podLabels", {"agentworld.dev/world": "x"}),
+         Rule("k.startsWith", at="spec.validators.template.podLabels")),
+    Case("our own annotation", world("validators.template.podAnnotations", {"agentworld.dev/x": ""}),
+         Rule("k.startsWith", at="spec.validators.template.podAnnotations")),
     Case("unknown deletion policy", world("deletionPolicy", "Orphan"), "spec.deletionPolicy"),
     Case("a volume that is beyond its largest size", world("validators.template.storage.maxSize", "9Gi"),
-         "maxSize is less than size"),
+         Rule("quantity(self.maxSize)")),
     Case("digest of another kind", world("image.digest", "md5:0"), "spec.image.digest"),
 ]  # fmt: skip
 
@@ -212,18 +258,23 @@ VALIDATORS = [
     Case("own identity", validator(identity={"secretRef": {"name": "mine"}})),
     Case("validator changes weight", validator(weight=2), before=validator()),
     Case("no world", resource("Validator", "v", {}), "spec.world"),
-    Case("validator moves", validator(world="other"), "cannot move to another World", before=validator()),
-    Case("validator id changes", validator(validatorId="v2"), "validatorId cannot be changed", before=validator()),
+    Case("validator moves", validator(world="other"), immutable("spec.world"), before=validator()),
+    Case("validator id changes", validator(validatorId="v2"), Rule("oldSelf.spec.validatorId"), before=validator()),
     Case("no weight", validator(weight=0), "spec.weight"),
     Case("unknown role", validator(roles=["validator", "king"]), "spec.roles"),
     Case("validator that only stores", validator(roles=["storage"])),
     Case("validator that only executes", validator(roles=["executor"])),
-    Case("neither executes nor stores", validator(roles=["gateway"]), "has the role validator, executor or storage"),
-    Case("vote is taken", validator(roles=["storage"]), "neither be given nor taken", before=validator()),
-    Case("vote is given", validator(), "neither be given nor taken", before=validator(roles=["storage"])),
+    Case("neither executes nor stores", validator(roles=["gateway"]), Rule("r == 'executor'")),
+    Case("vote is taken", validator(roles=["storage"]), Rule("oldSelf", at="spec.roles"), before=validator()),
+    Case("vote is given", validator(), Rule("oldSelf", at="spec.roles"), before=validator(roles=["storage"])),
     Case("role twice", validator(roles=["validator", "validator"]), "spec.roles"),
-    Case("validator with a dot", validator(name="a.b"), "the name of a Validator"),
-    Case("volume of a validator shrinks", validator(storage={"size": "9Gi"}), "cannot shrink", before=validator()),
+    Case("validator with a dot", validator(name="a.b"), Rule("metadata.name.matches")),
+    Case(
+        "volume of a validator shrinks",
+        validator(storage={"size": "9Gi"}),
+        Rule("quantity(oldSelf."),
+        before=validator(),
+    ),
     Case("request is not an amount", validator(resources={"requests": {"cpu": "lots"}}), "spec.resources.requests"),
 ]
 
@@ -241,46 +292,51 @@ KEYS = [
     Case("revoked with a reason", key(revoked=REVOKED)),
     Case("one more is revoked", key(revoked=REVOKED), before=key(revoked=REVOKED[:1])),
     Case("order of revocations changes", key(revoked=REVOKED[::-1]), before=key(revoked=REVOKED)),
-    Case("validator's key of nobody", resource("MembershipKey", "k", {"world": "aurora"}), "needs the name of its"),
-    Case("governance key of a validator", governance(validator="aurora-0"), "belongs to no validator"),
-    Case("purpose changes", governance(), "purpose of a key cannot be changed",
+    Case("validator's key of nobody", resource("MembershipKey", "k", {"world": "aurora"}),
+         Rule("self.purpose != 'Validator'")),
+    Case("governance key of a validator", governance(validator="aurora-0"), Rule("self.purpose != 'Governance'")),
+    Case("purpose changes", governance(), immutable("spec.purpose"),
          before=resource("MembershipKey", "root", {"world": "aurora", "validator": "a"})),
-    Case("key changes hands", key(validator="aurora-1"), "cannot be handed to another", before=key()),
-    Case("key moves", key(world="other"), "cannot move to another World", before=key()),
-    Case("key with a dot", key(name="a.b"), "the name of a MembershipKey"),
+    Case("key changes hands", key(validator="aurora-1"), immutable("spec.validator"), before=key()),
+    Case("key moves", key(world="other"), immutable("spec.world"), before=key()),
+    Case("key with a dot", key(name="a.b"), Rule("metadata.name.matches")),
     Case("unknown algorithm", key(algorithm="RSA"), "spec.algorithm"),
     Case("generation 0", key(generation=0), "spec.generation"),
-    Case("generation goes back", key(generation=1), "generation never goes back", before=key(generation=2)),
+    Case("generation goes back", key(generation=1), Rule("self >= oldSelf"), before=key(generation=2)),
     Case("two rotations between two syncs", key(generation=4), before=key(generation=2)),
-    Case("generation jumps", key(generation=102), "generation grows by at most 100", before=key()),
-    Case("interval below twice the overlap", key(rotation={"interval": "47h59m59s"}), "at least twice overlap"),
+    Case("generation jumps", key(generation=102), Rule("self <= oldSelf + 100"), before=key()),
+    Case("interval below twice the overlap", key(rotation={"interval": "47h59m59s"}), Rule("duration(self.overlap)")),
     Case("own key is rotated in its Secret", key(generation=2, secretRef={"name": "first"}),
          before=key(secretRef={"name": "first"})),
-    Case("own key is swapped", key(secretRef={"name": "second"}), "key of this generation exists already",
+    Case("own key is swapped", key(secretRef={"name": "second"}), Rule("oldSelf.spec.secretRef"),
          before=key(secretRef={"name": "first"}, status=HAS_KEY)),
-    Case("own key is pulled away", key(), "key of this generation exists already",
+    Case("own key is pulled away", key(), Rule("oldSelf.spec.secretRef"),
          before=key(secretRef={"name": "first"}, status=HAS_KEY)),
-    Case("own key comes late", key(secretRef={"name": "first"}), "key of this generation exists already",
+    Case("own key comes late", key(secretRef={"name": "first"}), Rule("oldSelf.spec.secretRef"),
          before=key(status=HAS_KEY)),
     Case("own key for the next generation", key(generation=2, secretRef={"name": "first"}), before=key(status=HAS_KEY)),
     Case("key that is kept elsewhere", governance(publicKey="ab" * 32)),
     Case("key that is kept elsewhere goes on", governance(publicKey="ab" * 32), before=governance(publicKey="ab" * 32)),
     Case("key leaves the cluster", governance(generation=2, publicKey="ab" * 32), before=governance(status=HAS_KEY)),
-    Case("key leaves the cluster too early", governance(publicKey="ab" * 32), "key of this generation exists already",
+    Case("key leaves the cluster too early", governance(publicKey="ab" * 32), Rule("== oldSelf.spec.publicKey"),
          before=governance(status=HAS_KEY)),
-    Case("public key of a validator", key(publicKey="ab" * 32), "is for purpose Governance alone"),
-    Case("public key beside a Secret", governance(publicKey="ab" * 32, secretRef={"name": "a"}), "here or elsewhere"),
-    Case("public key by the clock", governance(publicKey="ab" * 32, rotation={"interval": "48h"}), "rotation.interval"),
+    Case("public key of a validator", key(publicKey="ab" * 32), Rule("self.purpose == 'Governance'")),
+    Case("public key beside a Secret", governance(publicKey="ab" * 32, secretRef={"name": "a"}),
+         Rule("has(self.secretRef)")),
+    Case("public key by the clock", governance(publicKey="ab" * 32, rotation={"interval": "48h"}),
+         Rule("has(self.rotation.interval)")),
     Case("public key in short", governance(publicKey="ab"), "spec.publicKey"),
     Case("new generation of the same public key", governance(generation=2, publicKey="ab" * 32),
-         "needs a new public key", before=governance(publicKey="ab" * 32)),
-    Case("revocation is taken back", key(revoked=REVOKED[1:]), "cannot be removed", before=key(revoked=REVOKED)),
+         Rule("!= oldSelf.spec.publicKey"), before=governance(publicKey="ab" * 32)),
+    Case("revocation is taken back", key(revoked=REVOKED[1:]),
+         Rule("oldSelf.spec.revoked"), before=key(revoked=REVOKED)),
     Case("mistyped id is removed", key(revoked=REVOKED[:1]), before=key(revoked=REVOKED, status=MISTYPED)),
-    Case("revocation goes with a mistyped id", key(), "cannot be removed",
+    Case("revocation goes with a mistyped id", key(), Rule("oldSelf.spec.revoked"),
          before=key(revoked=REVOKED, status=MISTYPED)),
-    Case("all revocations are taken back", key(), "cannot be removed", before=key(revoked=REVOKED)),
-    Case("revocation is replaced", key(revoked=REVOKED[1:]), "cannot be removed", before=key(revoked=REVOKED[:1])),
-    Case("revocation is rewritten", key(revoked=[{"keyId": KEY_A, "reason": "found"}]), "cannot be changed",
+    Case("all revocations are taken back", key(), Rule("oldSelf.spec.revoked"), before=key(revoked=REVOKED)),
+    Case("revocation is replaced", key(revoked=REVOKED[1:]),
+         Rule("oldSelf.spec.revoked"), before=key(revoked=REVOKED[:1])),
+    Case("revocation is rewritten", key(revoked=[{"keyId": KEY_A, "reason": "found"}]), immutable("spec.revoked[]"),
          before=key(revoked=REVOKED[:1])),
     Case("revoked twice", key(revoked=[REVOKED[0], REVOKED[0]]), "spec.revoked"),
     Case("revoked by a prefix", key(revoked=[{"keyId": KEY_A[:8]}]), "spec.revoked[0].keyId"),
@@ -290,28 +346,32 @@ KEYS = [
 
 # One case for each text format. Some of these fields are also compared with another field or with their old value.
 FORMATS = [
-    Case("interval in days", key(rotation={"interval": "30d"}), "use h, m, s or ms"),
-    Case("overlap in days", key(rotation={"interval": "720h", "overlap": "1d"}), "use h, m, s or ms"),
-    Case("lease in words", world("sequencer.retryPeriod", "2 sec"), "use h, m, s or ms"),
-    Case("size in GB", world("validators.template.storage", {"size": "10GB", "maxSize": "20Gi"}), "such as 10Gi"),
-    Case("memory in GB", world("gateway.template.resources.limits", {"memory": "1GB"}), "is not a quantity"),
+    Case("interval in days", key(rotation={"interval": "30d"}), format_of("spec.rotation.interval")),
+    Case("overlap in days", key(rotation={"interval": "720h", "overlap": "1d"}), format_of("spec.rotation.overlap")),
+    Case("lease in words", world("sequencer.retryPeriod", "2 sec"), format_of("spec.sequencer.retryPeriod")),
+    Case("size in GB", world("validators.template.storage", {"size": "10GB", "maxSize": "20Gi"}),
+         format_of("spec.validators.template.storage.size")),
+    Case("memory in GB", world("gateway.template.resources.limits", {"memory": "1GB"}), Rule("isQuantity")),
     Case("cpu as a number", world("gateway.template.resources.limits", {"cpu": 2, "memory": "1Gi"})),
-    Case("time without a zero", world("updateStrategy.window", {"start": "1:30", "end": "04:00"}), "not a time of day"),
-    Case("id with an underscore", validator(validatorId="a_b"), "is not an id"),
-    Case("key id in capitals", key(revoked=[{"keyId": KEY_A.upper()}]), "is not a key id"),
-    Case("public key in capitals", governance(publicKey="AB" * 32), "is not a public key"),
-    Case("short hash", world("join.genesisHash", "abcd"), "is not a content id"),
-    Case("peer as a URL", world("join.peers", ["http://a.example"]), "is not an address"),
-    Case("entry with a slash", key(secretRef={"name": "a", "key": "a/b"}), "is not the name of an entry"),
-    Case("variable with a dash", world("validators.template.env", [{"name": "A-B"}]), "is not a variable name"),
-    Case("repository with a space", world("image.repository", "a b"), "is not an image repository"),
-    Case("tag with a colon", world("image.tag", "node:1"), "is not an image tag"),
-    Case("digest without a hash", world("image.digest", "sha256:0"), "is not a digest"),
-    Case("bucket as a URL", world("storage.objectStore", {"bucket": "s3://abc"}), "is not the name of a bucket"),
-    Case("recipient of SSH", world("backup.recipients", ["ssh-ed25519"]), "is not an age recipient"),
+    Case("time without a zero", world("updateStrategy.window", {"start": "1:30", "end": "04:00"}),
+         format_of("spec.updateStrategy.window.start")),
+    Case("id with an underscore", validator(validatorId="a_b"), format_of("spec.validatorId")),
+    Case("key id in capitals", key(revoked=[{"keyId": KEY_A.upper()}]), format_of("spec.revoked[].keyId")),
+    Case("public key in capitals", governance(publicKey="AB" * 32), format_of("spec.publicKey")),
+    Case("short hash", world("join.genesisHash", "abcd"), format_of("spec.join.genesisHash")),
+    Case("peer as a URL", world("join.peers", ["http://a.example"]), format_of("spec.join.peers[]")),
+    Case("entry with a slash", key(secretRef={"name": "a", "key": "a/b"}), format_of("spec.secretRef.key")),
+    Case("variable with a dash", world("validators.template.env", [{"name": "A-B"}]),
+         format_of("spec.validators.template.env[].name")),
+    Case("repository with a space", world("image.repository", "a b"), format_of("spec.image.repository")),
+    Case("tag with a colon", world("image.tag", "node:1"), format_of("spec.image.tag")),
+    Case("digest without a hash", world("image.digest", "sha256:0"), format_of("spec.image.digest")),
+    Case("bucket as a URL", world("storage.objectStore", {"bucket": "s3://abc"}),
+         format_of("spec.storage.objectStore.bucket")),
+    Case("recipient of SSH", world("backup.recipients", ["ssh-ed25519"]), format_of("spec.backup.recipients[]")),
     Case("version with a space", world("genesis.modules", [{**MODULE, "version": "v 1", "artifact": {"blob": HASH}}]),
-         "is not a version"),
-    Case("host with a port", world("gateway.hosts", ["a.example:80"]), "is not the name of a host"),
+         format_of("spec.genesis.modules[].version")),
+    Case("host with a port", world("gateway.hosts", ["a.example:80"]), format_of("spec.gateway.hosts[]")),
 ]  # fmt: skip
 
 CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS]

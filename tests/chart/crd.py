@@ -29,12 +29,13 @@ def schema(kind: str) -> dict[str, Any]:
     return found
 
 
-def rules(node: dict[str, Any]) -> Iterator[str]:
-    """Yield the messages of all CEL rules in a schema."""
-    yield from (rule["message"] for rule in node.get("x-kubernetes-validations", []))
-    below = [*node.get("properties", {}).values(), node.get("items"), node.get("additionalProperties")]
-    for child in filter(None, below):
-        yield from rules(child)
+def rules(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield all CEL rules in a schema, each with the path of its field, such as ``spec.revoked[].keyId``."""
+    yield from ((path, rule) for rule in node.get("x-kubernetes-validations", []))
+    for name, child in node.get("properties", {}).items():
+        yield from rules(child, f"{path}.{name}" if path else name)
+    for child in filter(None, (node.get("items"), node.get("additionalProperties"))):
+        yield from rules(child, f"{path}[]")
 
 
 def status_errors(kind: str, status: dict[str, Any]) -> list[str]:

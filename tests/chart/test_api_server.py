@@ -7,13 +7,14 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 import yaml
 
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.pods import Image, follower_deployment
 from tests.chart.api_server import GROUP, Answer, ApiServer, plural
-from tests.chart.cases import CASES, LARGEST, Case
+from tests.chart.cases import CASES, LARGEST, Case, Rule
 from tests.chart.crd import FILES, ROOT, rules, schema
 from tests.unit.core.manifests.samples import world
 
@@ -48,9 +49,9 @@ def submit_case(server: ApiServer, case: Case) -> Answer:
 @pytest.mark.parametrize("case", [*CASES, *LARGEST], ids=lambda case: case.name)
 def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer, case: Case) -> None:
     answer = submit_case(api, case)
-    if case.says:
+    if case.violates:
         assert answer.code == 422, answer.message
-        assert case.says in answer.message
+        assert case.expected_error in answer.message
         for jargon in ("should match", "evaluating rule", "google.protobuf"):
             assert jargon not in answer.message
     else:
@@ -59,15 +60,19 @@ def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer
 
 
 def test_every_cel_rule_has_a_case_that_violates_it() -> None:
-    said = [case.says for case in CASES if case.says]
-    # Duration bounds are exempt, because one rule is repeated on many fields.
-    unbroken = [
-        message
+    covered = {case.expected_error for case in CASES}
+    # Duration bounds are exempt, because one rule is repeated on many fields. The algorithm has only one valid value.
+    uncovered = [
+        rule["message"]
         for kind in FILES
-        for message in rules(schema(kind))
-        if not message.startswith("must lie between") and not any(says in message for says in said)
+        for path, rule in rules(schema(kind))
+        if rule["message"] not in covered and "duration(self) >=" not in rule["rule"] and path != "spec.algorithm"
     ]
-    assert unbroken == []
+    assert uncovered == []
+
+
+def test_message_of_the_rule_that_each_case_violates(text_snapshot: SnapshotAssertion) -> None:
+    assert {case.name: case.expected_error for case in CASES if isinstance(case.violates, Rule)} == text_snapshot
 
 
 @pytest.mark.parametrize("kind", FILES)

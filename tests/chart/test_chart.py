@@ -1,4 +1,4 @@
-"""The chart renders, rejects mistyped values, and is consistent with itself and with its README."""
+"""The chart renders, rejects mistyped values, and is consistent with itself and with its reference page."""
 
 from __future__ import annotations
 
@@ -256,8 +256,8 @@ def test_every_value_is_in_the_schema() -> None:
             node = schema["$defs"][node["$ref"].rpartition("/")[2]] if "$ref" in node else node
 
 
-def test_the_readme_lists_every_value_with_its_default() -> None:
-    readme = (CHART / "README.md").read_text(encoding="utf-8")
-    rows = re.findall(r"^\| `([^`]+)` \| `([^`]+)` \| \S", readme, re.MULTILINE)
+def test_the_reference_lists_every_value_with_its_default() -> None:
+    page = (ROOT / "docs/reference/helm-values.md").read_text(encoding="utf-8")
+    rows = re.findall(r"^\| `([^`]+)` \| [^|]+ \| `([^`]+)` \| \S", page, re.MULTILINE)
     documented = {name: json.loads(default) for name, default in rows}
     assert documented == leaves(read(CHART / "values.yaml"))

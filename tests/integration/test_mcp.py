@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -74,7 +75,7 @@ async def call(client, tool, /, **arguments):
     return answer.content[0].text
 
 
-async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(tmp_path, monkeypatch):
+async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(tmp_path, monkeypatch, text_snapshot):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     rules, folder, told = tmp_path / "town.py", tmp_path / "records", {"ada": asyncio.Event(), "cleo": asyncio.Event()}
     rules.write_text(TOWN.read_text())
@@ -91,7 +92,7 @@ async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(
         monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client("aurora-gateway-0").url)
         monkeypatch.setenv("AGENTWORLD_DATA", str(local.data))
         async with session(rules, tmp_path / "dev") as dev, AsyncExitStack() as stack:
-            await dev.says("town 1.0.0 is in force")
+            await dev.says("town 1.0.0 is active")
             words = ("--agent", "bob,cleo,dan", "--http", 0, "--record", folder, "-o", "json")
             process = await stack.enter_async_context(mcp_process(*words))
             served = await first_line(process)
@@ -107,14 +108,14 @@ async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(
             ):
                 for name, client in (("ada", ada), ("bob", bob), ("cleo", cleo)):
                     assert "town_work" in [tool.name for tool in (await client.list_tools()).tools]
-                    assert (await call(client, "look")).startswith(f'You are "{name}"')
+                    assert f'"{name}"' in (await call(client, "look")).splitlines()[0]
                 await call(ada, "agent_move", to=[0, 0])  # a position that yields bread
                 await call(ada, "town_work")
                 await call(ada, "town_sell", goods="bread", price=12)
-                assert "town answers 12" in await call(bob, "town_buy", goods="bread", most=20)
+                assert re.search(r"town \w+ 12\b", await call(bob, "town_buy", goods="bread", most=20))
                 assert '"seller": "ada"' in await call(ada, "wait")
                 await call(ada, "speak", to="cleo", text="good morning")
-                assert '"ada" wrote to "cleo": "good morning"' in await call(cleo, "wait")
+                assert re.search('"ada".*"cleo".*"good morning"', await call(cleo, "wait"))
                 for agent in ("ada", "bob"):  # the event names one of them and was caused by the other
                     followed = await run_cli("follow", "--from", "1", "--no-follow", "--agent", agent)
                     assert "town.sold" in followed.stdout
@@ -122,10 +123,10 @@ async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(
                 rules.write_text(TOWN.read_text() + FEAST)
                 async with asyncio.timeout(SECONDS):
                     await asyncio.gather(anext(aiter(changes)), *(event.wait() for event in told.values()))
-                assert (await call(bob, "look")).endswith("The rules have changed: list the tools again.")
+                assert (await call(bob, "look")).splitlines()[-1] == text_snapshot
                 for client in (ada, bob, cleo):
                     assert "town_feast" in [tool.name for tool in (await client.list_tools()).tools]
-                    assert (await call(client, "town_feast")).endswith('town answers "cheers"')
+                    assert (await call(client, "town_feast")).endswith(' "cheers"')
             assert await ended(process, signal.SIGTERM) == (0, "")
         files = [str(folder / f"{name}.jsonl") for name in ("bob", "cleo")]
         checked = await run_cli("records", *files, "-o", "json")
@@ -138,10 +139,13 @@ async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(
         path = folder / "cleo.jsonl"
         path.write_text(path.read_text().replace("good morning", "good night"))
         changed = await run_cli("records", str(path))
-        assert (changed.returncode, "are not those that cleo has sealed" in changed.stderr) == (4, True)
+        assert changed.returncode == 4
+        assert re.search(r"hash_mismatch.*cleo\.jsonl: .*cleo.*record-", changed.stderr), changed.stderr
 
 
-async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exits_cleanly(tmp_path, monkeypatch):
+async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exits_cleanly(
+    tmp_path, monkeypatch, text_snapshot
+):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
@@ -163,17 +167,18 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
             with pytest.raises(ExceptionGroup) as stranger:
                 async with on_http({**served, "tokens": {"ada": "ada.wrong"}}, "ada"):
                     pass
-            assert stranger.group_contains(Exception, match="a token that `agentworld mcp` has printed")
+            assert stranger.group_contains(Exception, match="Authorization: Bearer TOKEN")
             taken = await run_cli("mcp", "-a", "ada", "--http", served["url"].split(":")[2].removesuffix("/mcp"))
-            assert (taken.returncode, "use 0 for a free port" in taken.stderr) == (1, True)
+            assert taken.returncode == 1
+            assert taken.stderr.rpartition("; ")[2] == text_snapshot
             async with on_http(served, "ada") as ada, on_http(served, "bob") as bob:
 
                 async def is_too_fast():
                     answers = await asyncio.gather(*(ada.call_tool("look") for _ in range(8)))
-                    return any("you may call 1 tools a second" in answer.content[0].text for answer in answers)
+                    return any("rate limit" in answer.content[0].text for answer in answers)
 
                 await until(is_too_fast, "ada is too fast")
-                assert 'You are "bob" at [2, 2]' in await call(bob, "look")
+                assert '"bob" at [2, 2]' in (await call(bob, "look")).splitlines()[0]
                 os.kill(local.note_processes()["aurora-0"], signal.SIGKILL)
 
                 async def has_moved():
@@ -191,7 +196,7 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
             async with http.post(restarted["url"], json={}, headers={"Authorization": f"Bearer {token}"}) as answer:
                 assert answer.status == 401
             async with on_http(restarted | renewed, "ada") as ada:
-                assert 'You are "ada"' in await call(ada, "look")
+                assert '"ada"' in (await call(ada, "look")).splitlines()[0]
         async with mcp_process("-a", "ada", "--record", tmp_path) as process:
             process.stdin.write(b'{"jsonrpc": "2.0", "id": 1, "method": "ping"}\n')
             assert (await first_line(process))["id"] == 1
@@ -200,18 +205,19 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
 
 
 @pytest.mark.parametrize(
-    ("words", "says"),
+    ("words", "token"),
     [
-        (["mcp", "-a", "ada,bob"], "add --http 0"),
-        (["mcp", "-a", "ada,ada", "--http", "0"], "is named twice"),
-        (["mcp", "-a", "ada", "--model", "small"], "add --record FOLDER"),
-        (["records", "nowhere.jsonl"], "nowhere.jsonl: cannot be read: No such file or directory; name a file"),
-        (["records", str(TOWN.parent)], "or a folder that has some"),
+        pytest.param(["mcp", "-a", "ada,bob"], "--http 0", id="several-agents-on-stdio"),
+        pytest.param(["mcp", "-a", "ada,ada", "--http", "0"], "ada", id="duplicate-agent"),
+        pytest.param(["mcp", "-a", "ada", "--model", "small"], "--record", id="model-without-record"),
+        pytest.param(["records", "nowhere.jsonl"], "nowhere.jsonl", id="missing-transcript"),
+        pytest.param(["records", str(TOWN.parent)], str(TOWN.parent), id="directory-without-transcripts"),
     ],
 )
-async def test_invalid_arguments_are_explained(words, says, silent_gateway):
+async def test_invalid_arguments_are_explained(words, token, silent_gateway, text_snapshot):
     result = await run_cli(*words, "--gateway", silent_gateway)
-    assert (result.returncode, says in result.stderr) == (1, True), result.stderr
+    assert (result.returncode, token in result.stderr) == (1, True), result.stderr
+    assert re.sub("No such file or directory|Is a directory", "<os error>", result.stderr) == text_snapshot
 
 
 def test_missing_mcp_extra_is_reported_with_an_install_hint(silent_gateway):

@@ -20,30 +20,30 @@ async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Pa
     async with page(tmp_path, browser) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         await seen.open(f"{state.gateway}/")
-        await seen.shows("#details", "The first action makes the first block")
+        await seen.shows("#details .command", "agent.register")
 
-        await seen.click("#act", "Join")
+        await seen.click("#act")
         await seen.put("#details input", "ivy")
-        await seen.click("#details button", "Join")
-        await seen.shows("#act", "Act as ivy")
+        await seen.click("#join-form button")
+        await seen.shows("#act", "ivy")
         await seen.shows("#agents li", "ivy 0, 0")
         await seen.run("document.querySelector('#map').focus()")
         await seen.press("ArrowRight")
         await seen.shows("#agents li", "ivy 1, 0")
 
         await seen.put("#height", 1)
-        await seen.shows("#when", "Block 1")
+        await seen.shows("#height[aria-valuetext^='Block 1,']")
         await seen.shows("#agents li", "ivy 0, 0")
-        await seen.click("#live", "Back to live")
+        await seen.click("#live[aria-pressed=false]")
         await seen.shows("#agents li", "ivy 1, 0")
 
-        await seen.click("#events button", "joined")
-        await seen.click("#details button", "Check in this browser")
-        await seen.shows("#details", "✓ The action and its receipt are in block 1")
+        await seen.click("#events button", "0, 0")  # the registration
+        await seen.click("#verify")
+        await seen.shows("#details [role=status] .good", "receipt", "block 1")
 
         await seen.click("#compare")
-        await seen.shows("#live", "Back to live")
-        await seen.shows("#changes li", "agent ivy new: position 1, 0")
+        await seen.shows("#live[aria-pressed=false]")
+        await seen.shows("#changes li:has(.added)", "agent ivy", "position 1, 0")
         await seen.put("#other", 1)
         await seen.shows("#changes li", "agent ivy position 0, 0 → 1, 0")
         shared = await seen.run("location.href")
@@ -51,8 +51,8 @@ async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Pa
         await seen.open(shared)
         await seen.click("#changes button", "0, 0 → 1, 0")
 
-        await seen.click("#details button", "Check in this browser")
-        await seen.shows("#details", "✓ aurora-0 signed block 2")
+        await seen.click("#verify")
+        await seen.shows("#details [role=status] .good", "Block 2", "aurora-0")
         await seen.shows("#details code", state.genesis_hash)
         assert not seen.problems
 
@@ -62,12 +62,12 @@ async def test_the_page_does_not_look_healthy_before_the_gateway_has_answered(tm
         gateway = (await local.up()).gateway
         light = "getComputedStyle(document.querySelector('#state'), '::before').backgroundColor"
         await seen.open(f"{gateway}/")
-        await seen.shows("#state", "No block yet")
+        await seen.shows("#state[data-leader]:not(.bad)")
         healthy = await seen.run(light)
 
         await seen.call("Emulation.setScriptExecutionDisabled", value=True)
         await seen.open(f"{gateway}/?again")
-        await seen.shows("#state", "Connecting")
+        await seen.shows("#state.unknown")
         assert await seen.run(light) not in (healthy, None)
 
 
@@ -140,22 +140,22 @@ async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: P
         (beside / "manifest.json").write_text(json.dumps(manifest))
         state = await local.up()
         await seen.open(f"{state.gateway}/")
-        await seen.shows("#modules", "town 1.0.0 keeps nothing yet")
+        await seen.shows("#modules article:has(p.soft)", "town 1.0.0")
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
             await ada.act("town.join")
             await seen.shows("#modules", "players 61 rows")
             for _ in range(2):
                 await ada.act("town.pay")
-        await seen.shows("#when", "Block 4")
+        await seen.shows("#height[aria-valuetext^='Block 4,']")
         await seen.click("#modules button", "town")
         await seen.shows("#details tr:nth-child(2)", "0 0")
-        await seen.click("#details button", "Show more")
+        await seen.click("#details .show-more")
         await seen.shows("#details tr:last-child", "ada 98")
         await seen.put("#details input", "ad")
         await seen.click("#details tr:nth-child(2) button", "ada")
-        await seen.click("#details button", "Check in this browser")
-        await seen.shows("#details", "✓ The state of block 4 has this value")
+        await seen.click("#verify")
+        await seen.shows("#details [role=status] .good", "value", "block 4")
         await seen.click("#agents button", "ada")
         await seen.shows("#details", "players town gold 98")
         await seen.click("#events button", "town.pay")
@@ -183,7 +183,7 @@ FORGETFUL = "Object.defineProperty(window, 'indexedDB', { get: () => undefined }
 async def opened(seen: Page, address: str) -> None:
     """Open a page and wait until it has loaded the world's status."""
     await seen.open(address)
-    await seen.shows("#more", "aurora-0 writes")
+    await seen.shows("#state[data-leader=aurora-0] ~ #more", "aurora-0")
 
 
 async def test_missing_browser_features_are_explained_and_keys_fall_back_to_files(tmp_path: Path) -> None:
@@ -191,25 +191,24 @@ async def test_missing_browser_features_are_explained_and_keys_fall_back_to_file
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
-        for lack, says in ((OLD, "Chrome and Edge can from 137 on"), (INSECURE, "only on pages from https://")):
+        for lack, token in ((OLD, "137"), (INSECURE, "https://")):
             script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=lack)
             await opened(seen, f"{state.gateway}/")
-            await seen.click("#details button", "Check in this browser")
-            await seen.shows("#details [role=status]", f"Not checked: {'this' if lack == OLD else 'browsers'}")
-            await seen.shows("#details [role=status]", says)
-            await seen.click("#act", "Join")
-            await seen.click("#details button", "Join")
-            await seen.shows("#details [role=status]", says)
+            await seen.click("#verify")
+            await seen.shows("#details [role=status] .soft", token)  # not .bad, which means a failed proof
+            await seen.click("#act")
+            await seen.click("#join-form button")
+            await seen.shows("#join-form .bad", token)
             await seen.call("Page.removeScriptToEvaluateOnNewDocument", **script)
 
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
         script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=FORGETFUL)
         await opened(seen, f"{state.gateway}/")
-        await seen.click("#act", "Join")
+        await seen.click("#act")
         await seen.put("#details input", "ivy")
-        await seen.click("#details button", "Join")
-        await seen.shows("#notice", "This browser stores nothing for this page")
-        await seen.shows("#act", "Act as ivy")
+        await seen.click("#join-form button")
+        await seen.shows("#notice[data-topics=me]", "ivy", "key file")
+        await seen.shows("#act", "ivy")
         file = tmp_path / "ivy.pem"
 
         async def saved() -> bool:
@@ -217,10 +216,10 @@ async def test_missing_browser_features_are_explained_and_keys_fall_back_to_file
 
         await until(saved, "the key is a file")
         await opened(seen, f"{state.gateway}/")
-        await seen.click("#act", "Join")
+        await seen.click("#act")
         await seen.give("#details input[type=file]", file)
-        await seen.click("#details button", "Join")
-        await seen.shows("#act", "Act as ivy")
+        await seen.click("#join-form button")
+        await seen.shows("#act", "ivy")
         assert not seen.problems
 
 
@@ -236,14 +235,14 @@ async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_fr
             await before.register(3, 4)
             await friend.register()
             await opened(seen, f"{state.gateway}/")
-            await seen.click("#act", "Join")
+            await seen.click("#act")
             await seen.put("#details input", "rosa")
-            await seen.click("#details button", "Join")
-            await seen.shows("#details [role=status]", "the name rosa is taken")
+            await seen.click("#join-form button")
+            await seen.shows("#join-form .bad", "rosa", "taken")
             await seen.put("#details input", "guest")
             await seen.give("#details input[type=file]", tmp_path / "rosa.pem")
-            await seen.click("#details button", "Join")
-            await seen.shows("#act", "Act as rosa")
+            await seen.click("#join-form button")
+            await seen.shows("#act", "rosa")
 
             async def has_room() -> bool:
                 return len(await friend.client.state_entries("mail/rosa/")) <= 128

@@ -18,57 +18,57 @@ from tests.integration.worlds import LocalWorld, run_cli, until, world
 
 async def join(seen: Page, name: str, **look: str) -> None:
     """Wait for the join form, fill it in, and submit it."""
-    await seen.shows("#details button", "Join")
+    await seen.shows("#join-form button")
     await seen.put("#details input", name)
     for field, value in look.items():
         await seen.put(f"#details [name={field}]", value)
-    await seen.click("#details button", "Join")
+    await seen.click("#join-form button")
 
 
 async def switch(seen: Page, name: str) -> None:
     await seen.shows("#who", name)
     await seen.run(f"{{ who.value = '{name}'; who.dispatchEvent(new Event('change')); }}")
-    await seen.shows("#act", f"Act as {name}")
+    await seen.shows("#act", name)
 
 
 async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         await seen.open(gateway)
-        await seen.click("#act", "Join")
-        await seen.shows("#details", "Safari deletes it after seven days without a visit")
+        await seen.click("#act")
+        await seen.shows("#join-form small", "Safari")
         await seen.run("navigator.storage.persist = async () => (window.isPersisted = true), true")
         await join(seen, "Ivy ", icon="🦊", color="teal")  # capitalized and with a trailing space, as on a phone
         await seen.shows("#details-title", "ivy")
         assert await seen.run("`${who.value} ${window.isPersisted}`") == "ivy true"
-        await seen.click("#details button", "Add a person")
+        await seen.click("#add-agent")
         await join(seen, "timo")
         await seen.shows("#details-title", "timo")
         await seen.put("#details [name=to]", "Ivy ")
         await seen.put("#details [name=body]", "is it you?")
-        await seen.click("#details button", "Sign and send")
-        await seen.shows("#act", "Act as timo · 1 new")
+        await seen.click("#action-form button")
+        await seen.shows("#act", "timo · 1")
         assert await seen.run("document.title") == "(1) aurora"
 
         await switch(seen, "ivy")
         await seen.shows("#mail li", "timo is it you?")
-        await seen.click("#mail button", "Answer")
+        await seen.click("#mail button")
         await seen.put("#details [name=body]", "it is")
-        await seen.click("#details button", "Sign and send")
-        await seen.shows("#who", "timo · 1 new")
+        await seen.click("#action-form button")
+        await seen.shows("#who", "timo · 1")
         await seen.open(gateway)
-        await seen.click("#act", "Act as ivy · 1 new")
-        await seen.shows("#who", "timo · 1 new")
+        await seen.click("#act", "ivy · 1")
+        await seen.shows("#who", "timo · 1")
 
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             (look,) = await ada.client.state_entries("object/")
             assert (look["key"], look["value"]["data"]) == ("object/ivy", {"icon": "🦊", "color": "teal"})
 
-        await seen.click("#details button", "Leave")
-        await seen.click("dialog button", "Leave")
-        await seen.shows("#notice", "ivy has left this world")
+        await seen.click("#leave")
+        await seen.click("dialog button[value=yes]")
+        await seen.shows("#notice[data-topics=me]", "ivy")
         await seen.shows("#details-title", "timo")
-        await seen.click("#details button", "Add a person")
+        await seen.click("#add-agent")
         await join(seen, "ivy")
         await seen.shows("#details-title", "ivy")
         assert not seen.problems
@@ -77,22 +77,22 @@ async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: 
 async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         await seen.open((await local.up()).gateway)
-        await seen.click("#act", "Join")
+        await seen.click("#act")
         await join(seen, "ivy")
-        await seen.click("#details button", "Add a person")
+        await seen.click("#add-agent")
         await join(seen, "timo")
         await seen.shows("#details-title", "timo")
         await seen.hold("agent/timo", most=1)
-        await seen.click("#details button", "Leave")
-        await seen.click("dialog button", "Leave")
-        await seen.shows("#notice", "timo has left this world")  # the page learns this from its second request
-        await seen.click("#details button", "Add a person")
+        await seen.click("#leave")
+        await seen.click("dialog button[value=yes]")
+        await seen.shows("#notice[data-topics=me]", "timo")  # the page learns this from its second request
+        await seen.click("#add-agent")
         await join(seen, "rosa")
         await seen.shows("#details-title", "rosa")
-        await seen.click("#details button", "Add a person")
+        await seen.click("#add-agent")
         await seen.put("#details input", "una")
         await seen.run("release()")
-        await seen.click("#details button", "Join")
+        await seen.click("#join-form button")
         await seen.shows("#details-title", "una")
         await seen.shows("#who", "rosa")
         assert not seen.problems
@@ -114,16 +114,16 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
             (kept,) = (tmp_path / "home/agentworld/.agents").glob("aurora-*/worker-3.pem")
             (tmp_path / "other.pem").write_text("no key")
             await seen.open(gateway)
-            await seen.click("#act", "Join")
-            for file, shown in ((tmp_path / "other.pem", "no file of a private"), (kept, "Add a person")):
-                await seen.shows("#details button", "Join")
+            await seen.click("#act")
+            for file, shown in ((tmp_path / "other.pem", ["#join-form .bad", "Ed25519"]), (kept, ["#add-agent"])):
+                await seen.shows("#join-form button")
                 await seen.give("#details input[type=file]", file)
-                await seen.click("#details button", "Join")
-                await seen.shows("#details", shown)
-            await seen.shows("#act", "Act as worker-3")
-            await seen.click("#details button", "Add a person")
+                await seen.click("#join-form button")
+                await seen.shows(*shown)
+            await seen.shows("#act", "worker-3")
+            await seen.click("#add-agent")
             await seen.give("#details input[type=file]", tmp_path / "folk.pem")
-            await seen.click("#details button", "Join")
+            await seen.click("#join-form button")
             await switch(seen, "eve")
             await seen.run("document.querySelector('#map').focus()")
             await seen.press("ArrowUp")
@@ -167,22 +167,22 @@ async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
         gateway = (await local.up()).gateway
         by_name = gateway.replace("127.0.0.1", "localhost")
         await seen.open(gateway)
-        await seen.click("#act", "Join")
+        await seen.click("#act")
         await join(seen, "rosa")
-        await seen.shows("#details button", "Add a person")  # her key has been stored by now
+        await seen.shows("#add-agent")  # her key has been stored by now
 
         await seen.open(by_name)
-        await seen.click("#act", "Join")
-        await seen.shows("#details button", "Bring them")
+        await seen.click("#act")
+        await seen.shows("#import-form button")
         await seen.put("[name=address]", gateway)
-        for answer, shown in (("Cancel", "nobody of this world has come"), ("Allow", "Add a person")):
-            await seen.click("#details button", "Bring them")
+        for answer, shown in (("no", "#import-form .bad"), ("yes", "#add-agent")):
+            await seen.click("#import-form button")
             async with opened_by(tmp_path / "profile", gateway) as other:
-                await other.shows("dialog", f"May the page at {by_name} act as rosa")
-                button = f"[...document.querySelectorAll('dialog button')].find((one) => one.innerText === '{answer}')"
+                await other.shows("dialog", by_name, "rosa")
+                button = f"document.querySelector('dialog button[value={answer}]')"
                 with contextlib.suppress(ConnectionError):  # the window closes
                     await other.run(f"{button}.click()")
-            await seen.shows("#details", shown)
+            await seen.shows(shown)
 
         fork = ("--data", str(tmp_path / "fork"))
         assert (await run_cli("fork", "--as", "taxed", "-g", gateway, *fork)).returncode == 0
@@ -191,8 +191,8 @@ async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
             assert (await run_cli("up", "--detach", "--port", gateway.rpartition(":")[2], *fork)).returncode == 0
             await seen.open(by_name)
             await seen.shows("#world", "taxed")
-            await seen.click("#act", "Act as rosa")
-            await seen.click("#details button", "Sign and send")
-            await seen.shows("#details [role=status]", "Taken, in block")
+            await seen.click("#act", "rosa")
+            await seen.click("#action-form button")
+            await seen.shows("#action-form [role=status].good", "block")
         finally:
             await run_cli("down", *fork)

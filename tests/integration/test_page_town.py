@@ -100,7 +100,7 @@ async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_pa
             await ada.register(3, 4)
             await ada.act("town.earn", gold=5)
             await seen.open(f"{state.gateway}/")
-            await seen.shows("#agents-title", "People 1")
+            await seen.shows(".town #agents-title span", "1")
             await seen.run(f"{{ {WRITTEN} }}")
             await map_has(seen, "ada", "pond", lacks="dev-town")
             first_view = await seen.run("document.body.innerText")
@@ -114,12 +114,12 @@ async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_pa
             await seen.put("#height", 4)
             await map_has(seen, "Queen Ada (ada)", "pond", lacks="Long live the queen", colour=GREEN)
             await seen.click("#when")
-            await seen.shows("#details", "Validators aurora-0 wrote it")
+            await seen.shows("#details tr:has(#proposer)", "aurora-0")
             await seen.click("#play")
             await map_has(seen, "Long live the queen", colour=RED)
             await ada.act("agent.leave")
             await map_has(seen, lacks="Queen Ada (ada)")
-            await seen.shows("#empty", "Nobody is here")
+            await seen.shows("#empty")
         assert not seen.problems
 
 
@@ -128,7 +128,7 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
         state = await local.up()
         await populate(state.gateway, 150)
         await seen.open(f"{state.gateway}/")
-        await seen.shows("#agents-title", "People 100 of 150")
+        await seen.shows(".town #agents-title span", "100 of 150")
         await seen.shows("#figures", "median 750")
         assert await seen.run("document.querySelector('#agents li').offsetHeight") < 30, "a long text is cut"
         await seen.click("#columns button", "gold")
@@ -148,7 +148,7 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
         await seen.shows("#details dl", "last 4,007 high 5,007 low 7")
         await seen.click("#figures button", "115,757")
         await seen.shows("#details dl", "last 115,757 high 116,757")
-        await seen.click("#details button", "most")
+        await seen.click("#details button", "max")
         await seen.shows("#details dl", "last 4,007 high 5,007")
         await seen.click("#close")
         await seen.click("#modules td button", "153")
@@ -188,7 +188,7 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
             await far.register(1_000_000, 0)
         await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=760, deviceScaleFactor=2, mobile=True)
         await seen.open(f"{gateway}/")
-        await seen.shows("#far", "1 far")
+        await seen.shows("#far", "1 ")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "p0", "p40", "p80", lacks="far")
         assert await seen.run("fit.getBoundingClientRect().bottom <= map.getBoundingClientRect().top")
@@ -197,8 +197,8 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
 
         await seen.click("#fit")
         await until(lambda: seen.run("events.textContent.includes('p80')"), "the page has read what happened before")
-        await seen.click("#act", "Join")
-        await seen.click("#details button", "Join")
+        await seen.click("#act")
+        await seen.click("#join-form button")
         await seen.shows("#kind", "town.crown town.earn")
         assert await seen.run("kind.value") == "town.earn"
         assert not seen.problems
@@ -231,7 +231,7 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
             await seen.open(f"{state.gateway}/")
             await seen.shows("#agents li", "p002")
             await seen.click("#compare")
-            await seen.shows("#changes li", "p002 new")
+            await seen.shows("#changes li:has(.added)", "agent p002")
             if local is taxed:
                 await seen.click("#save")
                 file = await until(saved, "the moment is a file")
@@ -239,13 +239,13 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
         for text in ("<html>", "{}", file.read_text().replace('"position":[', '"position":["far",')):
             broken.write_text(text)
             await seen.give("#moment", broken)
-            await seen.shows("#notice", "broken.json is no saved world: it")
+            await seen.shows("#notice[data-topics=file]", "broken.json")
             await seen.click("#notice")
         await seen.give("#moment", file)
-        await seen.shows("#outcome", "people saved 3 aurora 4")
+        await seen.shows("#outcome", "agents saved 3 aurora 4")
         await seen.shows("#outcome", "gold saved 15 5 0 10 aurora 60 20 0 30")
         await seen.shows("#changes li", "people p002 gold 10 → 20 (+10)")
-        await seen.shows("#changes li", "agent p003 new")
+        await seen.shows("#changes li:has(.added)", "agent p003")
         assert "-" not in await seen.run("location.hash"), "the address names no block of another world"
         assert not seen.problems
 
@@ -260,16 +260,16 @@ async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_pa
         await seen.click("#compare")
         (tmp_path / "broken.json").write_text("{}")
         await seen.give("#moment", tmp_path / "broken.json")
-        await seen.shows("#notice", "The state of block 0 is computed")
+        await seen.shows("#notice[data-topics~=loading]", "block 0")
         await seen.run("release()")
-        await seen.shows("#live", "Back to live")
-        await seen.shows("#notice", "broken.json is no saved world")
-        assert "is computed" not in await seen.run("notice.innerText")
+        await seen.shows("#live[aria-pressed=false]")
+        await seen.shows("#notice", "broken.json")
+        assert await seen.run("notice.dataset.topics") == "file"
 
         await seen.click("#notice")
         await seen.hold()
         await seen.put("#height", 1)
-        await seen.shows("#notice", "The state of block 1 is computed")
+        await seen.shows("#notice[data-topics~=loading]", "block 1")
         await seen.click("#live")
         await seen.run("release()")
         await until(lambda: seen.run("notice.hidden"), "the notice of a reading that was given up is gone")

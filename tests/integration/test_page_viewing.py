@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import json
 import os
 import pty
+import re
 import signal
 import socket
 import sys
@@ -14,6 +16,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_client import keys
@@ -50,6 +53,10 @@ async def running(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
         await process.communicate()
 
 
+def url_in(line: bytes) -> str:
+    return re.findall(r"http://[\w.]+:\d+", line.decode())[0]
+
+
 async def has_all(url: str, run: World) -> None:
     async with GatewayClient(url) as client:
 
@@ -66,15 +73,15 @@ async def test_page_follows_an_in_process_world_while_it_runs(
     run = pond(tmp_path, native=native)
     ada = run.agent("ada")
     with contextlib.closing(run.show()) as shown:
-        assert f"see the world in a browser: {shown.url}\n" in capfd.readouterr().err
+        assert f" {shown.url}\n" in capfd.readouterr().err
         async with page(tmp_path, Chromium) as seen:
             await seen.open(shown.url)
-            await seen.shows("#pace", "A recording")
+            await seen.shows("#pace[data-recording]")
             await seen.shows("body", "ada")
             for place in range(300):
                 run.step([ada.action("agent.move", to=[place, 1])], ms=1000)
             await has_all(shown.url, run)
-            await seen.shows("#when", "Block 301")
+            await seen.shows("#when b", "301")
             await seen.shows("#modules", "300")
             await seen.put("#height", 124)
             await seen.shows("#modules", "123")
@@ -84,10 +91,11 @@ async def test_page_follows_an_in_process_world_while_it_runs(
         socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
 
 
-def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(NotAvailable, match="cannot be shown"):
+def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str], text_snapshot: SnapshotAssertion) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(NotAvailable) as caught:
         World().show(port=taken.getsockname()[1])
-    assert "cannot listen" in capfd.readouterr().err
+    assert str(caught.value) == text_snapshot
+    assert os.strerror(errno.EADDRINUSE) in capfd.readouterr().err
 
 
 async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path) -> None:
@@ -100,11 +108,11 @@ async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path)
         sys.executable, "-c", script, stdin=its, stdout=its, stderr=asyncio.subprocess.PIPE, env=env
     )
     try:
-        while b"stays until Ctrl-C" not in (line := await process.stderr.readline()):
+        while b"Ctrl-C" not in (line := await process.stderr.readline()):
             assert line
         same = World()
         same.agent("ada")
-        await has_all(line.decode().split()[4], same)
+        await has_all(url_in(line), same)
     finally:
         process.send_signal(signal.SIGINT)
         _, rest = await process.communicate()
@@ -113,7 +121,9 @@ async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path)
     assert (process.returncode, rest, os.listdir(tmp_path)) == (0, b"", [])
 
 
-async def test_show_serves_an_archive_and_rejects_invalid_files(tmp_path: Path) -> None:
+async def test_show_serves_an_archive_and_rejects_invalid_files(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     run, archive = pond(tmp_path), tmp_path / "run.tar"
     run.agent("ada")
     run.step(ms=70_000)
@@ -124,7 +134,8 @@ async def test_show_serves_an_archive_and_rejects_invalid_files(tmp_path: Path) 
         async with GatewayClient(url) as client:
             assert (await client.consensus())["verdict"]["waited_ms"] == 0, "it waits for no beat"
         refused = await run_cli("submit", "--gateway", url, "--key", key_file(tmp_path), "agent.register", "{}")
-        assert "takes no actions" in refused.stdout + refused.stderr
+        assert refused.returncode
+        assert refused.stdout + refused.stderr == text_snapshot
     assert process.returncode == 0
 
     archive.write_bytes(archive.read_bytes()[:-20_000])
@@ -146,8 +157,8 @@ async def test_observer_serves_a_read_only_page(tmp_path: Path, more: list[str])
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
         async with running(*observe_command(state).split()[1:], *more) as process:
-            while b"is served on" not in (line := await process.stderr.readline()):
+            while b"web UI" not in (line := await process.stderr.readline()):
                 assert line
-            await seen.open(line.decode().partition(";")[0].split()[-1])
+            await seen.open(url_in(line))
             await seen.shows("#events", "ada")
             assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")

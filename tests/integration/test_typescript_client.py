@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -52,8 +53,8 @@ async def test_example_agent_acts_in_a_world_and_verifies_its_head(project: Path
             mail = [entry["value"]["body"] for entry in await gateway.state_entries("mail/")]
         report = await verify(state.gateway, "--genesis-hash", state.genesis_hash)
     first, *greeted = said.splitlines()
-    assert first.startswith(f"aurora {state.genesis_hash}: a quorum has signed block ")
-    assert greeted == [f"greeted agent-{n}, who joined at {n},0" for n in range(3)]
+    assert re.fullmatch(rf"aurora {state.genesis_hash}: .* \d+", first)
+    assert [re.findall(r"agent-\d|\d,\d", line) for line in greeted] == [[f"agent-{n}", f"{n},0"] for n in range(3)]
     assert mail == ["welcome"] * 3
     assert report["height"] == height
 
@@ -64,8 +65,9 @@ async def test_browser_example_acts_and_verifies_from_another_server(project: Pa
         async with served(project, str(state.gateway)) as address:
             await seen.open(address)
             await seen.shows("#head", state.genesis_hash)
-            await seen.click("#join", "Join")
-            await seen.shows("#me", "is at 0,0: 1 validators signed that")
+            await seen.click("#join")
+            await seen.shows("#me", "0,0")
+            assert re.search(r"0,0\D+1\b", await seen.run("me.innerText")), "one validator has signed the position"
             await seen.shows("#blocks li", "agent.registered")
             assert not seen.problems
 

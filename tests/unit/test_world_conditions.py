@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
@@ -107,7 +108,7 @@ async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause: str
     assert mistyped["keyId"] not in message(harness, "RevocationsConverged")
 
 
-async def test_clock_skew_is_reported_once_for_the_skewed_node() -> None:
+async def test_clock_skew_is_reported_once_for_the_skewed_node(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     ahead_ms = {"aurora-2": 600_000}
 
@@ -120,8 +121,9 @@ async def test_clock_skew_is_reported_once_for_the_skewed_node() -> None:
     assert await needs_reconcile(harness.context, outcome, blocks=False)
     await harness.once()
     assert condition(harness, "Degraded") == ("True", "ClocksDiffer")
-    expected = "the clock of aurora-2 is 10 minutes ahead of aurora-0, aurora-1, aurora-3; synchronize the clocks (NTP)"
-    assert message(harness, "Degraded") == expected
+    text = message(harness, "Degraded")
+    assert all(token in text for token in ("aurora-2", "10 minutes", "aurora-0, aurora-1, aurora-3"))
+    assert text == text_snapshot
 
 
 # Deadlines
@@ -155,13 +157,14 @@ def upgrade_with_an_old_validator(harness: Harness) -> None:
     [
         (stall, "waits for the proposal of aurora-0"),
         (add_validator_that_never_syncs, "aurora-4: no peer has answered yet"),
-        (silence_gateway, "aurora-gateway-0: does not answer"),
-        pytest.param(rotate_key_of_suspended_validator, "aurora-3 must sign with the new key", marks=pytest.mark.slow),
-        (upgrade_with_an_old_validator, f"aurora-2 must first support protocol version {MAX_PROTOCOL_VERSION}"),
+        (silence_gateway, "aurora-gateway-0: "),
+        pytest.param(rotate_key_of_suspended_validator, "key aurora-3: ", marks=pytest.mark.slow),
+        (upgrade_with_an_old_validator, f"protocol version {MAX_PROTOCOL_VERSION}"),
     ],
+    ids=["stall", "never_syncs", "silent_gateway", "rotation", "upgrade"],
 )
 async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
-    begin_wait: Callable[[Harness], None], cause: str
+    begin_wait: Callable[[Harness], None], cause: str, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(4)
     begin_wait(harness)
@@ -175,6 +178,7 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
     await harness.once()
     assert (condition(harness, "Degraded"), harness.world["phase"]) == (OVERDUE, "Degraded")
     assert cause in message(harness, "Degraded")
+    assert message(harness, "Degraded").replace(f"version {MAX_PROTOCOL_VERSION}", "version N") == text_snapshot
     await harness.settle()
     assert len(harness.events("ProgressDeadlineExceeded")) == 1
 
@@ -278,7 +282,9 @@ async def test_supervisor_reports_unknown_conditions_after_a_failed_reconcile(
     assert {statuses[kind] for kind in (*OBSERVED, "Ready", "QuorumAvailable")} == {"Unknown"}
 
 
-async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has_none() -> None:
+async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has_none(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await with_card()
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
@@ -288,7 +294,9 @@ async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
     assert condition(harness, "Degraded") == OVERDUE
-    assert "fetches the genesis from spec.join.peers" in message(harness, "Degraded")
+    text = message(harness, "Degraded")
+    assert "spec.join.peers" in text
+    assert text == text_snapshot
 
 
 # Waits for other controllers
@@ -323,14 +331,14 @@ async def test_gateway_or_observer_that_never_becomes_ready_is_reported(field: s
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
     assert condition(harness, "Degraded") == OVERDUE
-    assert f"Waiting for {pod}" in message(harness, "Degraded")
+    assert f"{pod}: " in message(harness, "Degraded")
     harness.nodes.slow_sync = []
     await harness.settle()
     assert condition(harness, "Degraded") == HEALTHY
 
 
 @pytest.mark.parametrize("service", ["aurora-gateway", "aurora-0-p2p"])
-async def test_load_balancer_without_an_address_is_reported(service: str) -> None:
+async def test_load_balancer_without_an_address_is_reported(service: str, text_snapshot: SnapshotAssertion) -> None:
     if service == "aurora-gateway":
         harness = await running(1, gateway={"service": {"type": "LoadBalancer"}})
     else:
@@ -339,7 +347,9 @@ async def test_load_balancer_without_an_address_is_reported(service: str) -> Non
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
     assert condition(harness, "Degraded") == OVERDUE
-    assert f"Service {service} has no address" in message(harness, "Degraded")
+    text = message(harness, "Degraded")
+    assert f"Service {service}" in text
+    assert text == text_snapshot
     harness.kube.merge("Service", service, {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
     await harness.once()
     assert condition(harness, "Degraded") == HEALTHY

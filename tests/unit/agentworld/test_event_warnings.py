@@ -84,7 +84,7 @@ def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(tmp_path):
     assert (world.table("lake.caught"), world.rows("lake", "nets")) == ([], {})
     with pytest.raises(NotFound, match=r"did you mean lake\.caught"):
         world.table("lake.cauhgt")
-    with pytest.raises(NotFound, match="no table net; it has: nets"):
+    with pytest.raises(NotFound, match=r" net;.*: nets$"):
         world.rows("lake", "net")
 
 
@@ -94,7 +94,7 @@ def test_impossible_names_are_reported_even_if_the_script_computes_its_kinds(tmp
     world = World([tmp_path / "lake.py"], native=True, strict=True)
     with pytest.raises(NotFound, match=r"did you mean agent\.moved"):
         world.table("agent.move")
-    with pytest.raises(NotFound, match="no table nets; it has: none"):
+    with pytest.raises(NotFound, match=r" nets;.*: none$"):
         world.history("lake", "nets")
 
 
@@ -114,23 +114,25 @@ def test_an_event_beyond_the_cascade_limit_is_reported(tmp_path):
         (tmp_path / f"{own}.py").write_text(RELAY.format(own=own, other=other))
     ada = World([tmp_path / "ping.py", tmp_path / "pong.py"], native=True).agent("ada")
     ada.act("ping.start", left=7)
-    with pytest.warns(UserWarning, match=r"ping\.sent was not delivered to pong.* 8 "):
+    with pytest.warns(UserWarning, match=r"ping\.sent .* pong.* 8 "):
         ada.act("ping.start", left=8)
 
 
 @pytest.mark.parametrize("decorator", ['on("3d.walk")', 'on("3d.*")', 'on("my_town.walk")', 'on_event("3d" + ".seen")'])
-def test_a_rule_for_an_impossible_kind_builds_with_a_warning(decorator):
+def test_a_rule_for_an_impossible_kind_builds_with_a_warning(decorator, text_snapshot):
     source = f"from agentworld import on, on_event\n\n@{decorator}\ndef walk(state, action):\n    pass\n"
-    with pytest.warns(UserWarning, match="will never be called") as caught:
+    with pytest.warns(UserWarning, match="^@on") as caught:
         build_script("town.py", source.encode())
+    assert str(caught[0].message) == text_snapshot
     assert [(one.filename, one.lineno) for one in caught] == [("town.py", 1 if "+" in decorator else 3)]
 
 
-def test_rule_for_an_unknown_kernel_event_builds_with_a_warning():
+def test_rule_for_an_unknown_kernel_event_builds_with_a_warning(text_snapshot):
     """The action is agent.move and its event is agent.moved, so they are easy to confuse."""
     source = b'from agentworld import on_event\n\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n'
-    with pytest.warns(UserWarning, match=r"will never be called.*did you mean agent\.moved") as caught:
+    with pytest.warns(UserWarning, match=r"agent\.moved") as caught:
         build_script("town.py", source)
+    assert str(caught[0].message) == text_snapshot
     assert [(one.filename, one.lineno) for one in caught] == [("town.py", 3)]
 
 

@@ -58,9 +58,10 @@ def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(kind):
         with pytest.raises(ActionNotTaken, match="price must be") as error:
             batch_run(trade, {"native": False, "price": [5, 0, -1]}, executor=executor)
         assert error.value.code == "denied"
-        assert error.value.__notes__ == ["in the run with {'seed': 0, 'native': False, 'price': 0}"]
+        (note,) = error.value.__notes__
+        assert note.endswith("{'seed': 0, 'native': False, 'price': 0}")
         assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
-        with pytest.raises(ValueError, match="leave number_processes out"):
+        with pytest.raises(ValueError, match="number_processes"):
             batch_run(trade, choices, number_processes=2, executor=executor)
 
 
@@ -70,7 +71,7 @@ def test_run_can_yield_several_rows():
 
 
 @pytest.mark.parametrize("place", ["notebook", "script"])
-def test_error_explains_the_fix_when_worker_processes_cannot_import_the_model(tmp_path, place):
+def test_error_explains_the_fix_when_worker_processes_cannot_import_the_model(tmp_path, place, text_snapshot):
     program = """
 from agentworld.experiments import batch_run
 def model(seed):
@@ -81,7 +82,6 @@ batch_run(model, {}, number_processes=2)
     command = {"notebook": ["-c", program], "script": [tmp_path / "script.py"]}[place]
     ended = subprocess.run([sys.executable, *command], capture_output=True, text=True, timeout=300, check=False)
     assert ended.returncode == 1
-    says = ended.stderr.rpartition("BrokenProcessPool: ")[2]
-    assert says.startswith("a process has ended before its run.")
-    assert "in a notebook, write the model into a file" in says
-    assert 'below the line: if __name__ == "__main__":' in says
+    message = ended.stderr.rpartition("BrokenProcessPool: ")[2]
+    assert 'if __name__ == "__main__":' in message
+    assert message.splitlines()[:4] == text_snapshot

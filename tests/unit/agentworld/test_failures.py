@@ -204,7 +204,7 @@ def season(path, seed, *, strict=False, reads="n"):
 )
 def test_batch_run_reports_failures_in_the_calling_process(pond, executor):
     with executor() as pool:
-        with pytest.warns(RuleFailedWarning, match=r"first in the run with \{'seed': 0\}: module pond") as caught:
+        with pytest.warns(RuleFailedWarning, match=r"\{'seed': 0\}: module pond") as caught:
             assert len(batch_run(partial(season, pond), {}, iterations=3, executor=pool)) == 3
         assert [warning.filename for warning in caught] == [__file__]
         with pytest.raises(RuleFailed, match="KeyError"):

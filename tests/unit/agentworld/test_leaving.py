@@ -96,7 +96,7 @@ def test_departed_agent_can_rejoin_a_fork_with_the_forks_key(town, tmp_path):
         assert other.agent("ada").act("town.count").results["town"] == [["ada"], ["ada"]]
 
 
-async def test_helpers_are_hidden_from_rules_and_models(town):
+async def test_helpers_are_hidden_from_rules_and_models(town, text_snapshot):
     world = World(town)
     async with (
         world.connect(agent="dev-town", key=world._derive_signer("governance")) as dev,
@@ -105,12 +105,12 @@ async def test_helpers_are_hidden_from_rules_and_models(town):
         await dev.register()
         await (watch := WorldView([me])).start()
         assert (await me.act("town.count")).results["town"] == [["ada"], ["ada"]]
-        assert "You are alone." in await watch.players["ada"].look()
+        assert (await watch.players["ada"].look()) == text_snapshot
     assert [*world.rows("town", "people")] == ["ada"]
     assert world.fork("next").value("agents") == {"count": 1}
 
 
-async def test_departed_agents_name_stays_bound_to_its_key():
+async def test_departed_agents_name_stays_bound_to_its_key(text_snapshot):
     world = World()
     async with world.connect(agent="ada") as ada, world.connect(agent="ada", key=Ed25519Signer(bytes(32))) as other:
         await ada.register()
@@ -119,13 +119,14 @@ async def test_departed_agents_name_stays_bound_to_its_key():
         assert (await anext(inbox)).body == "a note"
         await ada.leave()
         assert [message async for message in inbox] == []
-        with pytest.raises(Unauthorized, match="belongs to another key"):
+        with pytest.raises(Unauthorized) as caught:
             await other.register()
+        assert str(caught.value) == text_snapshot
         await ada.register()
     assert world.value("agent/ada") is not None
 
 
-async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_path):
+async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_path, text_snapshot):
     world = World(town)
     async with world.connect(agents=["ada", "bob"]) as (ada, bob):
         await (watch := WorldView([ada, bob])).start()
@@ -137,8 +138,9 @@ async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_pat
             await watch.players["ada"].look()
             world.step(ms=1000)
             seen = await watch.players["ada"].wait()
-            assert seen == 'You are no longer in the world, and can only watch.\n"ada" was removed by "town": "starved"'
-            assert "You are alone." in await watch.players["bob"].look()
+            assert all(f'"{word}"' in seen for word in ("ada", "town", "starved"))
+            assert seen == text_snapshot
+            assert (await watch.players["bob"].look()) == text_snapshot
             record.write(answer=seen)
             await record.seal()
             await ada.register()

@@ -170,8 +170,8 @@ def endless(state):
 """
     bank = import_script(tmp_path / "bank.py", source, monkeypatch)
     assert call(bank["rate"], {}, RATE=3).state == {"rate": 3}
-    with pytest.raises(AssertionError, match="does something else in a world"):
+    with pytest.raises(AssertionError, match=r"^slow\(\) .*out_of_fuel"):
         call(bank["slow"], {})
     monkeypatch.setattr(testing, "MAX_MIGRATION_CALLS", 3)
-    with pytest.raises(AssertionError, match="has not finished after 3 calls"):
+    with pytest.raises(AssertionError, match=r"endless .* 3 calls"):
         call(bank["endless"], {})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import pickle
+import re
 import sys
 from pathlib import Path
 
@@ -108,44 +109,44 @@ def test_call_sets_parameters_for_one_call_only(shop):
     assert call(rule, {}, {"count": 5}).result == [5, 20, ["tea"]]
     with pytest.raises(Refused, match="from 1 to 5"):
         call(rule, {}, {"count": 7})
-    with pytest.raises(InvalidField, match=r"FEES: is no parameter of shop\.py"):
+    with pytest.raises(InvalidField, match=r"^FEES: .* shop\.py"):
         call(rule, {}, {"count": 1}, FEES=20)
 
 
 def test_call_uses_its_parameters_in_the_sandbox_comparison(shop):
     shop.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
-    with pytest.raises(AssertionError, match="does something else in a world"):
+    with pytest.raises(AssertionError, match=r"^fail\(\) .*out_of_fuel"):
         call(importlib.import_module("shop").fail, {}, MOST=1_000_000)
 
 
 @pytest.mark.parametrize(
-    ("given", "says"),
+    ("name", "value"),
     [
-        ({"TAX": 1}, "TAX: is no parameter of shop.py; set one of FEE, MOST, GOODS, NAME"),
-        ({"sead": 1}, "sead: is no parameter of shop.py"),
-        ({"FEE": 101}, "FEE of shop.py: must be a whole number from 0 to 100, not 101"),
-        ({"MOST": "7"}, "must be a whole number, not '7'"),
-        ({"MOST": True}, "must be a whole number, not True"),
-        ({"MOST": 1.5}, "must be a whole number, not 1.5"),
-        ({"OPEN": 1}, "must be true or false, not 1"),
-        ({"SHARE": float("nan")}, "cannot be nan"),
-        ({"GOODS": [{"tea", "salt"}]}, "lists and dicts of them"),
-        ({"TWICE": 1}, 'File "shop.py", line 13: TWICE is computed'),
+        ("TAX", 1),
+        ("sead", 1),
+        ("FEE", 101),
+        ("MOST", "7"),
+        ("MOST", True),
+        ("MOST", 1.5),
+        ("OPEN", 1),
+        ("SHARE", float("nan")),
+        pytest.param("GOODS", [{"tea"}], id="GOODS-set"),
+        ("TWICE", 1),
     ],
 )
-def test_unknown_parameters_and_invalid_values_are_rejected(shop, given, says):
-    with pytest.raises(InvalidField) as error:
-        World([shop], **given)
-    assert says in str(error.value)
+def test_unknown_parameters_and_invalid_values_are_rejected(shop, name, value, text_snapshot):
+    with pytest.raises(InvalidField, match=name) as error:
+        World([shop], **{name: value})
+    assert str(error.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
     ("source", "says"),
     [
-        (b"FEE = 1\nFEE += 1\n", "line 1: FEE gets a value more than once"),
+        (b"FEE = 1\nFEE += 1\n", "line 1: FEE "),
         (b"FEE = 1\nif\n", "line 2: invalid syntax"),
         (b"FEE = '\xff'\n", "UTF-8"),
-        (b"def f():\n    FEE = 1\n", "write a line FEE = "),
+        (b"def f():\n    FEE = 1\n", "^FEE: .* FEE = "),
     ],
 )
 def test_script_is_rejected_if_the_override_would_not_take_effect(source, says):
@@ -153,9 +154,10 @@ def test_script_is_rejected_if_the_override_would_not_take_effect(source, says):
         with_parameters(Path("shop.py"), source, {"FEE": 2})
 
 
-def test_a_world_without_scripts_has_no_parameters():
-    with pytest.raises(InvalidField, match="cannot be set without the file"):
+def test_a_world_without_scripts_has_no_parameters(text_snapshot):
+    with pytest.raises(InvalidField, match=r"^FEE: ") as caught:
         World(FEE=1)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -193,7 +195,8 @@ def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(s
     found = json.loads(invoke("compare", other, "--source", one, "-o", "json").stdout)
     assert (found["parameters"], found["only_parameters"]) == ({"shop": {"FEE": ["10", "21"]}}, not is_edited)
     said = " ".join(invoke("compare", other, "--source", one).stdout.split())
-    assert f"{', also' if is_edited else ' only'} in shop: FEE is 10 in world and 21 in dear" in said
+    assert re.search(r"shop: FEE .*10 .*world .*21 .*dear", said)
+    assert ("only" in said.partition("shop: FEE")[0].split()[-3:]) is not is_edited
 
 
 @pytest.mark.slow
@@ -203,7 +206,7 @@ def test_cli_builds_the_same_module_as_the_python_api(shop):
     assert World([shop.with_suffix(".wasm")]).state_root == World([shop], FEE=20, MOST=7, GOODS=["salt"]).state_root
     World([shop]).export(archive := shop.with_name("shop.tar"))
     words = ["fork", "--as", "dear", "--source", archive, "--data", shop.parent / "dear", *settings]
-    assert "with --module town.py" in invoke(*words).stderr
+    assert "--module town.py" in invoke(*words).stderr
     assert invoke(*words, "--module", shop).exit_code == 0
     assert (shop.parent / "dear/origin/shop.wasm").read_bytes() == shop.with_suffix(".wasm").read_bytes()
 
@@ -211,7 +214,7 @@ def test_cli_builds_the_same_module_as_the_python_api(shop):
 @pytest.mark.parametrize("command", [["module", "build"], ["dev"]])
 @pytest.mark.parametrize(
     ("setting", "says"),
-    [("FEE", "must be NAME=VALUE"), ("TAX=1", "is no parameter"), ("FEE=much", "from 0 to 100, not 'much'")],
+    [("FEE", "NAME=VALUE"), ("TAX=1", "FEE, MOST, GOODS"), ("FEE=much", "from 0 to 100, not 'much'")],
 )
 def test_cli_rejects_invalid_parameters(shop, command, setting, says):
     result = invoke(*command, shop, "--set", setting)

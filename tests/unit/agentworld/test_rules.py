@@ -106,7 +106,7 @@ def test_script_with_too_much_top_level_data_is_rejected(tmp_path):
     (tmp_path / "rules.py").write_text(
         'from agentworld import on\nPRICES = {str(n): [n] for n in range(5000)}\n@on("x.y")\ndef y(_, __): pass\n'
     )
-    with pytest.raises(InvalidField, match=r"rules.py: makes a module of .*let rules make what is large"):
+    with pytest.raises(InvalidField, match=r"^rules\.py: .* \d+ bytes.*start\(\)"):
         World([tmp_path / "rules.py"])
 
 
@@ -284,14 +284,13 @@ def different(tmp_path, monkeypatch):
     del sys.modules["differing"]
 
 
-def test_call_fails_if_the_sandbox_behaves_differently(different):
-    with pytest.raises(
-        AssertionError, match=r"count\(\) does something else in a world: state.found.names.1 is '{2, 1}'"
-    ):
+def test_call_fails_if_the_sandbox_behaves_differently(different, text_snapshot):
+    with pytest.raises(AssertionError, match=r"^count\(\) .*: state.found.names.1 is '{2, 1}'"):
         call(different.count, {})
-    with pytest.raises(AssertionError, match="result has another order there; sort a set"):
+    with pytest.raises(AssertionError) as caught:
         call(different.order, {})
-    with pytest.raises(AssertionError, match=r"it fails there, File .*, in deep: RuntimeError: maximum recursion"):
+    assert str(caught.value) == text_snapshot
+    with pytest.raises(AssertionError, match=r"^too_deep\(\) .*: File .*, in deep: RuntimeError: maximum recursion"):
         call(different.too_deep, {})
 
 
@@ -365,8 +364,8 @@ def test_row_created_and_deleted_in_one_call_is_absent(tmp_path, monkeypatch):
         ("rows('a/b')['c'] = 1", ValueError, "the name of a table has no slash"),
         ("players['bob']['gold'] /= 2", TypeError, "^row/rules/players/bob.gold: a float cannot be kept"),
         ("near(0, 0, -1)", ValueError, "a distance from 0 to 1048576"),
-        ("players['eve'] = 'x' * 5000", AssertionError, "fails there, row players/eve: 5003 bytes exceed the limit"),
-        ("return 'x' * 5000", AssertionError, "fails there, result: 5003 bytes exceed"),
+        ("players['eve'] = 'x' * 5000", AssertionError, r"^rule\(\) .*: row players/eve: 5003 bytes exceed the limit"),
+        ("return 'x' * 5000", AssertionError, r"^rule\(\) .*: result: 5003 bytes exceed"),
     ],
 )
 def test_call_rejects_values_that_a_world_would_reject(tmp_path, monkeypatch, line, error, says):
@@ -387,7 +386,7 @@ PRICE = 1
 def test_call_warns_once_and_skips_the_comparison_if_the_sandbox_is_missing(different, monkeypatch):
     monkeypatch.setitem(sys.modules, "agentworld_sandbox", None)
     comparison._import_builder.cache_clear()
-    with pytest.warns(UserWarning, match="rules are tried in this Python alone; to compare it with a world, install"):
+    with pytest.warns(UserWarning, match="install wasmtime"):
         assert call(different.beat, {}).state == {"beats": 1}
     assert call(different.count, {}).state["found"]["names"][0] == 1
     comparison._import_builder.cache_clear()

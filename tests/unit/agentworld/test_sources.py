@@ -20,6 +20,7 @@ from agentworld_core.errors import AgentWorldError, Unauthorized
 from agentworld_node.cli.app import app
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
+ROOT_LABEL = "state root"
 KEY = generate()
 
 
@@ -61,15 +62,16 @@ def test_same_source_seed_and_name_give_the_same_state_root(archive):
     assert roots[0] == roots[1] != roots[2]
 
 
-async def test_programs_keep_their_original_keys_inside_a_running_event_loop(archive):
+async def test_programs_keep_their_original_keys_inside_a_running_event_loop(archive, text_snapshot):
     world = World.from_source(archive)
     async with world.connect(agent="ada", key=KEY) as ada:
         await ada.register()
         bob = Agent(ada.agent.signer, world_id=world.name, actor_id="bob")
         assert (await ada.submit(bob.act("counter.add", {"by": 1}))).results == {"counter": 8}
     async with world.connect(agent="ada", key=generate()) as stranger:
-        with pytest.raises(Unauthorized, match="another key"):
+        with pytest.raises(Unauthorized) as caught:
             await stranger.register()
+        assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow
@@ -91,16 +93,18 @@ def test_fork_replays_and_can_be_compared_with_its_source(archive, tmp_path):
     root = json.loads(invoke("verify", archive, "--to", 3, "-o", "json").stdout)["state_root"]
     assert (found["origin"]["state_root"], found["other_keys"]) == (root, True)
     assert [deed["results"]["counter"] for deed in found["parted"]] == [7, 15]
-    assert "the keys of agents" in invoke(*words).stdout
+    output = " ".join(invoke(*words).stdout.split())
+    assert "agents' keys" in output
+    assert f"height 3, {ROOT_LABEL}" in output
 
 
-@pytest.mark.parametrize(("seed", "says"), [(1, "aurora has another one if a program"), (2, "the keys of agents")])
+@pytest.mark.parametrize(("seed", "says"), [(1, "new keys"), (2, "agents' keys")])
 def test_compare_does_not_present_a_rekeyed_root_as_the_sources_root(archive, tmp_path, seed, says):
     World.from_source(archive, seed=1, name="one").export(tmp_path / "one.tar")
     World.from_source(archive, seed=seed, name="other").export(tmp_path / "other.tar")
     said = " ".join(invoke("compare", tmp_path / "other.tar", "--source", tmp_path / "one.tar").stdout.split())
     assert says in said
-    assert "height 4, state root" not in said
+    assert f"height 4, {ROOT_LABEL}" not in said
 
 
 def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(archive, tmp_path, monkeypatch):
@@ -115,34 +119,36 @@ def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(arch
     )
     World.from_source(archive).export(tmp_path / "forged.tar")
     result = invoke("compare", tmp_path / "forged.tar", "--source", archive)
-    assert (result.exit_code, "the state root there is" in result.stderr) == (4, True)
+    assert (result.exit_code, forged.state_root in result.stderr, real.state_root in result.stderr) == (4, True, True)
     monkeypatch.undo()
     World.from_source(archive).export(tmp_path / "true.tar")
     assert invoke("compare", tmp_path / "forged.tar", "--source", tmp_path / "true.tar").exit_code == 4
 
 
 @pytest.mark.slow
-def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path):
+def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, text_snapshot):
     assert invoke("import", archive, "--data", tmp_path / "data").exit_code == 0
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
     with pytest.raises(VerificationFailed, match="must be 0000"):
         World.from_source(tmp_path / "data", genesis_hash="0" * 64)
-    with pytest.raises(AgentWorldError, match="is neither of a world nor of a node"):
+    with pytest.raises(AgentWorldError) as caught:
         World.from_source(tmp_path / "data" / "log")
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
-    ("given", "says"),
+    ("given", "token"),
     [
-        ({"height": 5}, "the newest height is 4"),
-        ({"height": -1}, "whole number from 0 on"),
-        ({"genesis_hash": "0" * 64}, "must be 0000"),
-        ({"genesis_hash": "abc"}, "genesis_hash"),
-        ({"name": "aurora"}, "is that of the other world"),
-        ({"TAX": 1}, r'name it, as in fork\("other", \["town.py"\], TAX=…\)'),
-        ({"source": "nowhere/aurora.tar"}, "no such folder or file"),
+        pytest.param({"height": 5}, "4", id="future-height"),
+        pytest.param({"height": -1}, "height", id="negative-height"),
+        pytest.param({"genesis_hash": "0" * 64}, "0000", id="wrong-genesis"),
+        pytest.param({"genesis_hash": "abc"}, "genesis_hash", id="invalid-genesis"),
+        pytest.param({"name": "aurora"}, "aurora", id="same-name"),
+        pytest.param({"TAX": 1}, "TAX=", id="parameter-without-script"),
+        pytest.param({"source": "nowhere/aurora.tar"}, "nowhere/aurora.tar", id="missing-source"),
     ],
 )
-def test_invalid_source_or_options_raise_a_clear_error(archive, given, says):
-    with pytest.raises(AgentWorldError, match=says):
+def test_invalid_source_or_options_raise_a_clear_error(archive, given, token, text_snapshot):
+    with pytest.raises(AgentWorldError, match=token) as caught:
         World.from_source(**{"source": archive, **given})
+    assert str(caught.value) == text_snapshot

@@ -87,7 +87,7 @@ async def test_the_state_of_any_height_can_be_read_in_any_order(world):
     async with world.connect(agent="ada") as ada:
         assert await ada.client.rows("garden", "ages", height=2) == expected[2]
     for height in (-1, 5):
-        with pytest.raises(InvalidField, match="height: must be from 0 to 4"):
+        with pytest.raises(InvalidField, match=r"^height: .* 0 to 4"):
             world.rows("garden", "ages", height=height)
 
 
@@ -105,12 +105,13 @@ def test_the_history_has_a_row_for_each_key_after_each_block(world):
 
 
 @pytest.mark.parametrize("method", ["table", "events"])
-def test_a_mistyped_event_kind_is_reported(world, method):
-    with pytest.warns(UserWarning, match=r"no module emits the event garden\.grwon; did you mean garden\.grown"):
+def test_a_mistyped_event_kind_is_reported(world, method, text_snapshot):
+    with pytest.warns(UserWarning, match=r"garden\.grwon.*garden\.grown"):
         assert len(getattr(world, method)(["garden.grwon", "garden.watered"])) == 2
     for kind in ("gardn.*", "agent.move"):
-        with pytest.raises(NotFound, match="no module emits"):
+        with pytest.raises(NotFound) as caught:
             getattr(world.fork("strict", strict=True), method)(kind)
+        assert str(caught.value) == text_snapshot
     for kind in ("garden.burnt", "garden.b*", "agent.moved"):
         assert getattr(world, method)(kind) == []
 
@@ -138,20 +139,21 @@ def test_compare_distinguishes_two_runs_with_the_same_name(tmp_path, monkeypatch
         run.agent("ada").act("agent.move", to=[place, 0])
         run.export(name)
     output = " ".join(CliRunner().invoke(app, ["compare", "b.tar", "--source", "a.tar"]).stdout.split())
-    assert "then run-0 (a.tar) height 1" in output
-    assert "What became of them run-0 (a.tar) run-0 (b.tar)" in output
+    assert "run-0 (a.tar) height 1" in output
+    assert "run-0 (a.tar) run-0 (b.tar)" in output
 
 
 def test_a_mistyped_module_is_reported(world):
-    with pytest.warns(UserWarning, match="there is no module gardn; active modules: garden"):
+    with pytest.warns(UserWarning, match=r" gardn;.*: garden$"):
         assert world.module_state("gardn") is None
     assert world.module_state("garden", height=0) is None
 
 
-def test_a_fork_warns_if_a_renamed_script_runs_beside_the_old_one(world, tmp_path):
+def test_a_fork_warns_if_a_renamed_script_runs_beside_the_old_one(world, tmp_path, text_snapshot):
     (tmp_path / "garden2.py").write_text(GARDEN)
-    with pytest.warns(UserWarning, match="garden2 handles the same actions as garden, and both will run"):
+    with pytest.warns(UserWarning, match=r"^garden2 .* garden\b") as caught:
         world.fork("renamed", [tmp_path / "garden2.py"], strict=True)
+    assert str(caught[0].message) == text_snapshot
 
 
 def test_batch_run_warns_if_a_parameter_makes_its_iterations_identical():
@@ -159,7 +161,7 @@ def test_batch_run_warns_if_a_parameter_makes_its_iterations_identical():
         return {"twice": 2 * seed}
 
     assert [row["twice"] for row in batch_run(model, {"seed": [3, 4]})] == [6, 8]
-    with pytest.warns(UserWarning, match="all 2 iterations use the same seed"):
+    with pytest.warns(UserWarning, match=r"seed .* 2 iterations"):
         assert [row["twice"] for row in batch_run(model, {"seed": 3}, iterations=2)] == [6, 6]
 
 
@@ -172,5 +174,5 @@ def test_a_step_takes_any_whole_number_of_milliseconds(ms):
 
 @pytest.mark.parametrize("ms", [-5, 0.5, float("nan"), float("inf"), "5", None], ids=repr)
 def test_step_rejects_a_duration_that_is_not_a_whole_number_of_milliseconds(ms):
-    with pytest.raises(InvalidField, match=r"^ms: must be a whole number of milliseconds"):
+    with pytest.raises(InvalidField, match=r"^ms: "):
         World().step(ms=ms)

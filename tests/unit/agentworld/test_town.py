@@ -82,7 +82,7 @@ def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
         )
     assert "Traceback" not in done.stderr
     said = done.stderr.splitlines()[-1]
-    assert (done.returncode, "nothing runs there" in said, "agentworld dev town.py" in said) == (1, True, True)
+    assert (done.returncode, there["AGENTWORLD_GATEWAY"] in said, "agentworld dev town.py" in said) == (1, True, True)
 
 
 @pytest.mark.slow
@@ -92,7 +92,7 @@ def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
     words = [sys.executable, ROOT / "hack" / "demo.py", tmp_path]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     os.close(first)
-    assert (done.returncode, done.stdout, "it runs already" in done.stderr) == (1, "", True)
+    assert (done.returncode, done.stdout, "already" in done.stderr) == (1, "", True)
 
 
 @pytest.mark.slow

@@ -142,7 +142,7 @@ def test_unreadable_module_is_named_in_the_error(tmp_path):
 
 
 @pytest.mark.slow
-def test_fork_inherits_state_and_agents_and_does_not_affect_its_parent(tmp_path):
+def test_fork_inherits_state_and_agents_and_does_not_affect_its_parent(tmp_path, text_snapshot):
     rules = tmp_path / "lake.py"
     source = """from agentworld import on, start
 start({"stock": 10})
@@ -162,8 +162,9 @@ def fish(lake, action):
     assert ada.act("lake.fish").results == {"lake": 6}
     third = future.fork("third")
     assert third.agent("ada").act("lake.fish").results == {"lake": -3}
-    with pytest.raises(InvalidField, match="would count in both"):
+    with pytest.raises(InvalidField, match=r"^world_id: ") as caught:
         world.fork("world")
+    assert str(caught.value) == text_snapshot
 
 
 async def test_a_fork_is_exported_and_replayed_like_any_world(tmp_path):
@@ -259,7 +260,7 @@ def test_unknown_table_or_module_raises_instead_of_returning_no_rows(tmp_path):
     (tmp_path / "sea.py").write_text(rules + "    rows(action.kind)['x'] = 1\n")
     world = World([tmp_path / "lake.py", tmp_path / "sea.py"])
     assert world.rows("lake", "boats") == world.rows("sea", "a.b") == {}
-    with pytest.raises(NotFound, match="lake has no table boat; it has: boats"):
+    with pytest.raises(NotFound, match=r"^lake .* boat;.*: boats$"):
         world.rows("lake", "boat")
-    with pytest.raises(NotFound, match="there is no module lakes; in force are: lake, sea"):
+    with pytest.raises(NotFound, match=r" lakes;.*: lake, sea$"):
         world.rows("lakes", "boats")

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 import pytest
 from aiohttp import web
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import submit as submit_module
 from agentworld_client.errors import GatewayError, GatewayUnreachable
@@ -109,13 +110,16 @@ class TestRetries:
         ],
         ids=["seconds", "date"],
     )
-    async def test_retry_after_header_of_a_proxy_is_parsed(self, headers: dict[str, str]) -> None:
+    async def test_retry_after_header_of_a_proxy_is_parsed(
+        self, headers: dict[str, str], text_snapshot: SnapshotAssertion
+    ) -> None:
         async def answer(_: web.Request) -> web.StreamResponse:
             return web.Response(status=429, text="<html>Too many</html>", content_type="text/html", headers=headers)
 
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
-            with pytest.raises(GatewayError, match="takes no more requests now; try again later") as caught:
+            with pytest.raises(GatewayError) as caught:
                 await client.status()
+            assert str(caught.value) == text_snapshot
         assert (caught.value.retryable, caught.value.retry_after_ms) == (True, 1000)
 
     async def test_retry_delay_longer_than_the_timeout_fails_immediately(self) -> None:
@@ -202,17 +206,22 @@ class TestResponses:
     @pytest.mark.parametrize("body", [b"", b"garbage", b"[1, 2]", b"3", b"\xff"])
     async def test_response_that_is_not_a_json_object_raises_a_typed_error(self, body: bytes) -> None:
         for method in ("status", "receipt"):
-            with pytest.raises(GatewayError, match="cannot be understood"):
+            with pytest.raises(GatewayError, match="JSON") as caught:
                 await self.ask(web.Response(body=body), method, *(["a" * 64] if method == "receipt" else []))
+            assert caught.value.code == "bad_answer"
 
     @pytest.mark.parametrize("body", [b"{}", b'{"results": 3}', b'{"results": []}'])
-    async def test_receipt_count_must_match_the_action_count(self, body: bytes) -> None:
-        with pytest.raises(GatewayError, match="1 results expected"):
+    async def test_receipt_count_must_match_the_action_count(
+        self, body: bytes, text_snapshot: SnapshotAssertion
+    ) -> None:
+        with pytest.raises(GatewayError) as caught:
             await self.ask(web.Response(body=body), "submit", [register("ada")])
+        assert str(caught.value) == text_snapshot
 
-    async def test_receipts_must_be_objects(self) -> None:
-        with pytest.raises(GatewayError, match="results are objects"):
+    async def test_receipts_must_be_objects(self, text_snapshot: SnapshotAssertion) -> None:
+        with pytest.raises(GatewayError) as caught:
             await self.ask(web.Response(body=b'{"results": [3]}'), "submit", [register("ada")])
+        assert str(caught.value) == text_snapshot
 
     @pytest.mark.parametrize("body", [b"", b"<html>", b'{"error": 3}', b'{"error": {}}', b"[]"])
     async def test_error_response_in_an_unknown_format_raises_gateway_error(self, body: bytes) -> None:
@@ -220,14 +229,15 @@ class TestResponses:
             await self.ask(web.Response(status=418, body=body), "status")
         assert caught.value.status == 418
 
-    async def test_response_over_the_size_limit_is_rejected(self) -> None:
+    async def test_response_over_the_size_limit_is_rejected(self, text_snapshot: SnapshotAssertion) -> None:
         endless = web.Response(body=bytes(100_000))
         async with (
             scripted(endless) as gateway,
             GatewayClient(gateway.url, max_answer_bytes=1000, patience=0) as client,
         ):
-            with pytest.raises(GatewayError, match="more than 1000 bytes"):
+            with pytest.raises(GatewayError) as caught:
                 await client.blob("a" * 64)
+            assert str(caught.value) == text_snapshot
 
     async def test_following_redirects_can_be_disabled(self) -> None:
         async def answer(request: web.Request) -> web.StreamResponse:
@@ -286,7 +296,9 @@ class TestEvents:
         ):
             assert await heights(client, 5, start=3) == [3, 4, 5]
 
-    async def test_reconnects_and_failovers_are_logged(self, caplog: pytest.LogCaptureFixture) -> None:
+    async def test_reconnects_and_failovers_are_logged(
+        self, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
+    ) -> None:
         async with (
             scripted(hashed(3), hashed(3, 4), hang_up, worlds=WORLD) as first,
             scripted(hashed(4, 5), worlds=WORLD) as second,
@@ -294,14 +306,8 @@ class TestEvents:
         ):
             assert await heights(client, 5, start=3) == [3, 4, 5]
         said = [record.message for record in caplog.records]
-        assert said[1::2] == [
-            f"gateway {first.url} is back; went on from height 4",
-            f"gateway {first.url} is gone; went on at {second.url} from height 5",
-        ]
-        assert [text.partition(":")[0] for text in said[::2]] == [
-            "no events from height 4 on",
-            "no events from height 5 on",
-        ]
+        assert [text.replace(first.url, "FIRST").replace(second.url, "SECOND") for text in said[1::2]] == text_snapshot
+        assert [text.partition(":")[0] for text in said[::2]] == text_snapshot
 
     async def test_outage_is_logged_once_for_all_streams_of_a_client(self, caplog: pytest.LogCaptureFixture) -> None:
         async with scripted(*[hang_up] * 200, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
@@ -311,7 +317,9 @@ class TestEvents:
         assert [type(end) for end in ends] == [GatewayUnreachable] * 3
         assert len(caplog.records) == 1
 
-    async def test_gateway_that_lags_or_serves_another_world_is_skipped(self, caplog: pytest.LogCaptureFixture) -> None:
+    async def test_gateway_that_lags_or_serves_another_world_is_skipped(
+        self, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
+    ) -> None:
         alive = web.Response(body=b": alive\n\n")
         other = [encode(replace(Chain().genesis, world_id="boreal"))]
         async with (
@@ -323,19 +331,21 @@ class TestEvents:
         ):
             assert await heights(client, 5, start=3) == [3, 4, 5]
             assert wrong.requests == []
-        assert f"{behind.url} is behind: it has no block 4 yet" in caplog.text
-        assert f"another world has taken the place of this one (got '{wrong.url}')" in caplog.text
+        for skipped in (behind, wrong):
+            assert next(text for text in caplog.messages if skipped.url in text) == text_snapshot
 
-    async def test_conflicting_block_at_a_known_height_is_an_error(self) -> None:
+    async def test_conflicting_block_at_a_known_height_is_an_error(self, text_snapshot: SnapshotAssertion) -> None:
         answers = hashed(3), hashed(3, 4, block_hash="other")
         async with scripted(*answers, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
-            with pytest.raises(WrongWorld, match="another block 3"):
+            with pytest.raises(WrongWorld) as caught:
                 await heights(client, 4, start=3)
+            assert str(caught.value) == text_snapshot
 
-    async def test_gap_in_heights_is_an_error(self) -> None:
+    async def test_gap_in_heights_is_an_error(self, text_snapshot: SnapshotAssertion) -> None:
         async with scripted(blocks(3, 5), worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
-            with pytest.raises(GatewayError, match="block 4 expected, not 5"):
+            with pytest.raises(GatewayError) as caught:
                 await heights(client, 5, start=3)
+            assert str(caught.value) == text_snapshot
 
     async def test_filtered_stream_resumes_after_skipped_blocks_and_can_filter_locally(self) -> None:
         def block(height: int, *kinds: str) -> bytes:
@@ -379,17 +389,19 @@ class TestEvents:
         ):
             assert await heights(client, 3, start=3) == [3]
 
-    async def test_closed_stream_raises_when_retries_are_disabled(self) -> None:
+    async def test_closed_stream_raises_when_retries_are_disabled(self, text_snapshot: SnapshotAssertion) -> None:
         async with scripted(blocks(3), worlds=WORLD) as gateway, GatewayClient(gateway.url, patience=0) as client:
-            with pytest.raises(GatewayUnreachable, match="closed the stream"):
+            with pytest.raises(GatewayUnreachable) as caught:
                 await heights(client, 4, start=3)
+            assert str(caught.value) == text_snapshot
 
-    async def test_changed_genesis_after_a_reconnect_is_an_error(self) -> None:
+    async def test_changed_genesis_after_a_reconnect_is_an_error(self, text_snapshot: SnapshotAssertion) -> None:
         genesis = Chain().genesis
         worlds = [encode(one) for one in (genesis, replace(genesis, world_id="boreal"))]
         async with scripted(blocks(3), worlds=worlds) as gateway, GatewayClient(gateway.url) as client:
-            with pytest.raises(WrongWorld, match="another world"):
+            with pytest.raises(WrongWorld) as caught:
                 await heights(client, 4, start=3)
+            assert str(caught.value) == text_snapshot
 
     @pytest.mark.parametrize("body", [b"data: garbage\n", b"data: {}\n", b'data: {"height": "3"}\n', b"data: []\n"])
     async def test_malformed_event_document_is_an_error(self, body: bytes) -> None:
@@ -397,14 +409,15 @@ class TestEvents:
             with pytest.raises(GatewayError):
                 await heights(client, 3, start=3)
 
-    async def test_line_over_the_size_limit_is_an_error(self) -> None:
+    async def test_line_over_the_size_limit_is_an_error(self, text_snapshot: SnapshotAssertion) -> None:
         endless = web.Response(body=b"data: " + b"x" * 100_000)
         async with (
             scripted(endless, worlds=WORLD) as gateway,
             GatewayClient(gateway.url, max_answer_bytes=50_000) as client,
         ):
-            with pytest.raises(GatewayError, match="in one line"):
+            with pytest.raises(GatewayError) as caught:
                 await heights(client, 3, start=3)
+            assert str(caught.value) == text_snapshot
 
 
 class TestSubmitting:
@@ -439,7 +452,9 @@ class TestSubmitting:
             assert len(gateway.requests) == 6
             assert await submit_all(client, []) == []
 
-    async def test_submit_all_fits_the_one_mebibyte_body_limit_of_a_proxy(self) -> None:
+    async def test_submit_all_fits_the_one_mebibyte_body_limit_of_a_proxy(
+        self, text_snapshot: SnapshotAssertion
+    ) -> None:
         async def answer(request: web.Request) -> web.StreamResponse:
             body = await request.read()
             if len(body) > 2**20:
@@ -449,8 +464,9 @@ class TestSubmitting:
         large = [action("bob", "object.create", {"object_id": f"o{n}", "data": "x" * 7_000}, n) for n in range(256)]
         async with scripted(answer) as gateway, GatewayClient(gateway.url) as client:
             assert len(await submit_all(client, large)) == 256
-            with pytest.raises(GatewayError, match="does not take so large a request; raise its limit"):
+            with pytest.raises(GatewayError) as caught:
                 await client.submit(large)
+            assert str(caught.value) == text_snapshot
 
     async def test_earlier_receipts_are_kept_when_a_later_request_fails(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 2)

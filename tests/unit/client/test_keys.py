@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     PublicFormat,
 )
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent_keys import kept
 from agentworld_client.keys import generate, load, save
@@ -38,11 +39,12 @@ def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path: Path) -> No
     assert [item.name for item in path.parent.iterdir()] == ["ada.pem"]
 
 
-def test_key_file_is_not_overwritten_by_default(tmp_path: Path) -> None:
+def test_key_file_is_not_overwritten_by_default(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     first, second, path = generate(), generate(), tmp_path / "ada.pem"
     save(first, path)
-    with pytest.raises(InvalidField, match="exists already"):
+    with pytest.raises(InvalidField) as caught:
         save(second, path)
+    assert str(caught.value) == text_snapshot
     assert load(path).key_id == first.key_id
     save(second, path, overwrite=True)
     assert load(path).key_id == second.key_id
@@ -56,13 +58,14 @@ def test_save_syncs_the_directory_after_creating_the_file(tmp_path: Path, monkey
     assert "ada.pem" in names[-1]
 
 
-def test_unwritable_path_is_reported(tmp_path: Path) -> None:
+def test_unwritable_path_is_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(InvalidField, match=r"file.ada\.pem"):
         save(generate(), tmp_path / "file" / "ada.pem")
     (tmp_path / "folder").mkdir()
-    with pytest.raises(InvalidField, match="cannot be written"):
+    with pytest.raises(InvalidField) as caught:
         save(generate(), tmp_path / "folder", overwrite=True)
+    assert caught.value.message.partition(":")[0] == text_snapshot
 
 
 def forms(signer: Ed25519Signer) -> dict[str, bytes]:
@@ -90,26 +93,30 @@ def test_other_key_encodings_are_accepted(tmp_path: Path) -> None:
         assert load(str(tmp_path / name)).key_id == signer.key_id, name
 
 
-def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path) -> None:
+def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     signer, path = generate(), tmp_path / "my key"
     key, locked = Ed25519PrivateKey.from_private_bytes(signer.seed), BestAvailableEncryption(b"secret")
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     cases = {
-        key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, locked): ("passphrase", f"openssl pkey -in '{path}'"),
-        public: ("is public", "give the private key"),
-        public.splitlines()[1]: ("is public", "give the private key"),
-        base64.b64encode(signer.seed): ("a private key or a public one", f"base64 -d '{path}'"),
-        signer.public_key.hex().encode(): ("a private key or a public one", "if it is the private one"),
-        signer.pem()[:60]: ("damaged", "restore it"),
-        signer.pem().replace(b"MC4C", b"MC4D"): ("damaged", "restore it"),
-        signer.pem() + generate().pem(): ("more than one private key", "one of them alone"),
-        b"": ("not a readable private key", "PKCS#8 PEM"),
+        "encrypted": key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, locked),
+        "public": public,
+        "public-base64": public.splitlines()[1],
+        "raw-base64": base64.b64encode(signer.seed),
+        "raw-hex": signer.public_key.hex().encode(),
+        "truncated": signer.pem()[:60],
+        "corrupt": signer.pem().replace(b"MC4C", b"MC4D"),
+        "two-keys": signer.pem() + generate().pem(),
+        "empty": b"",
     }
-    for data, (says, remedy) in cases.items():
+    messages = {}
+    for name, data in cases.items():
         path.write_bytes(data)
-        with pytest.raises(InvalidField, match=says) as caught:
+        with pytest.raises(InvalidField) as caught:
             load(path)
-        assert remedy in str(caught.value.remedy)
+        messages[name] = str(caught.value)
+    assert f"openssl pkey -in '{path}'" in messages["encrypted"]
+    assert f"base64 -d '{path}'" in messages["raw-base64"]
+    assert messages == text_snapshot
 
 
 def test_suggested_command_converts_a_raw_seed_to_pkcs8(tmp_path: Path) -> None:
@@ -121,14 +128,16 @@ def test_suggested_command_converts_a_raw_seed_to_pkcs8(tmp_path: Path) -> None:
     assert subprocess.run(["sh", "-c", makes], capture_output=True, check=True).stdout == forms(signer)["DER"]
 
 
-def test_missing_or_invalid_key_file_is_reported(tmp_path: Path) -> None:
-    with pytest.raises(NotFound, match="no such key file"):
+def test_missing_or_invalid_key_file_is_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(NotFound) as caught:
         load(tmp_path / "none")
+    assert str(caught.value) == text_snapshot
     (tmp_path / "garbage").write_bytes(b"garbage")
     with pytest.raises(InvalidField, match="garbage"):
         load(tmp_path / "garbage")
-    with pytest.raises(InvalidField, match="cannot be read"):
+    with pytest.raises(InvalidField) as unreadable:
         load(tmp_path)
+    assert unreadable.value.message.partition(":")[0] == text_snapshot
 
 
 @pytest.mark.slow

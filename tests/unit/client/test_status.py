@@ -5,6 +5,7 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import (
     AlertsState,
@@ -281,10 +282,13 @@ def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
     assert (found.bucket_height, found.bucket_problem) == (9, "")
 
 
-def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys() -> None:
+def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     holder = NodeStatus(roles=("validator", "storage"), bucket_complete=True, storage_checked=True)
     found = storage_of({"a": holder}, [])
     assert (found.holders, found.bucket_complete) == (1, True)
-    assert "name a public key of age in spec.backup.recipients" in found.bucket_problem
+    assert "spec.backup.recipients" in found.bucket_problem
+    assert found.bucket_problem == text_snapshot
     found = storage_of({"a": holder}, [], has_own_keys=True)
     assert (found.holders, found.bucket_problem) == (2, "")

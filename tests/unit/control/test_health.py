@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
 from agentworld_control.conditions import Condition, serialize_conditions, true
@@ -208,27 +209,34 @@ def test_quorum_is_reported_lost_only_if_the_world_had_one(silent: list[str]) ->
         assert [conditions[kind].reason for kind in ("Ready", "QuorumAvailable")] == [reason, reason]
 
 
-def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum() -> None:
+def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     empty = {"reached": 7, "said": dict.fromkeys(NAMES, EMPTY)}
-    assert (
-        "Bring back aurora-3, which may have them"
-        in conditions_of(situation(silent=["aurora-3"], **empty))["Ready"].message
-    )
+    text = conditions_of(situation(silent=["aurora-3"], **empty))["Ready"].message
+    assert "aurora-3" in text
+    assert text == text_snapshot
     assert conditions_of(situation(silent=NAMES[:2], **empty))["Ready"].reason == "QuorumLost"
 
 
-def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blocks() -> None:
+def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blocks(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     older = {"reached": 7, "said": {name: {"head": Head(height=5), "sync_state": "lagging"} for name in NAMES}}
     assert 'continue-at: "5"' in conditions_of(situation(**older))["Ready"].message
     drained = conditions_of(situation(silent=["aurora-3"], **older))["Ready"].message
-    assert "Bring back aurora-3, which may have them" in drained
+    assert "aurora-3" in drained
+    assert drained == text_snapshot
     assert "continue-at" not in drained
 
 
-def test_quorum_lost_lists_unreachable_and_lagging_validators_separately() -> None:
+def test_quorum_lost_lists_unreachable_and_lagging_validators_separately(text_snapshot: SnapshotAssertion) -> None:
     """A lagging validator is only waiting for the unreachable ones."""
     now = situation(silent=["aurora-0", "aurora-1", "aurora-3"], said={"aurora-2": {"sync_state": "lagging"}})
-    assert "away: aurora-0, aurora-1, aurora-3; not able to yet: aurora-2. No" in conditions_of(now)["Ready"].message
+    text = conditions_of(now)["Ready"].message
+    assert "aurora-0, aurora-1, aurora-3;" in text
+    assert "aurora-2" in text
+    assert text == text_snapshot
 
 
 def test_revocation_is_reported_as_stalled_if_unconfirmed_for_too_long() -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_control.backend import SignedDocuments
@@ -163,7 +164,7 @@ async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose
     home.edit(world(3, consensus={"faultModel": "Byzantine"}))
     await home.settle()
     refused = home.seen.plan.members
-    assert (len(home.directories), refused.reason, refused.what) == (1, "OthersAway", "may not change")
+    assert (len(home.directories), refused.reason, refused.is_removal) == (1, "OthersAway", False)
     home.away.clear()
     await home.settle()
     assert home.directories[-1].fault_model == "Byzantine"
@@ -279,12 +280,16 @@ async def test_key_revoked_before_its_validator_joins_is_replaced_and_blocks_no_
     assert (states(home, "aurora-4"), trusted(home)["aurora-4"]) == ({1: "Revoked", 2: "Active"}, [2])
 
 
-async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(home: ControlPlane) -> None:
+async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(
+    home: ControlPlane, text_snapshot: SnapshotAssertion
+) -> None:
     await home.begin(world(4), governance())
     first = home.seen.active[GOVERNANCE]
     home.edit(governance(revoked=revoked(first)))
     await home.settle()
-    assert "raise spec.generation of the governance key first" in home.seen.revocations.refused[first]
+    text = home.seen.revocations.refused[first]
+    assert "spec.generation" in text
+    assert text == text_snapshot
     assert not home.revoked("aurora-0")
     home.edit(governance(revoked=revoked(first), generation=2))
     await home.settle()

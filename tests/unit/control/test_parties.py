@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
@@ -75,14 +76,20 @@ async def world_with_external_validator(folder: Path) -> tuple[OneMachine, Membe
 
 
 @pytest.mark.slow
-async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(world: SharedWorld, tmp_path: Path) -> None:
-    with pytest.raises(RefusedManifests, match="is no id of this party"):
+async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(
+    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(RefusedManifests) as caught:
         world["ada"].edit(resource("Validator", "mine", world="ada", validatorId="bo-0"))
+    assert "bo-0" in str(caught.value)
+    assert str(caught.value) == text_snapshot
     # A second supervisor uses the name of an existing party.
     other = world.join("twin", party("bo"))
     await world.rounds()
     assert list(other.home.signers("bo-0")) == [1]
-    assert "that name is taken" in other.condition("Degraded")[1]
+    text = other.condition("Degraded")[1]
+    assert "--replace" in text
+    assert text == text_snapshot
     assert (len(world.chain.directories), world.chain.board) == (1, {})
 
     machine, guest = await world_with_external_validator(tmp_path / "one")
@@ -90,7 +97,9 @@ async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(world: 
     state = await machine.passes(8)
     assert find_member(machine.chain.current, "guest") == guest
     assert not machine.home.signers("guest")
-    assert "somebody else runs" in state.problems[0]
+    text = state.problems[0]
+    assert "agentworld governance prepare remove guest" in text
+    assert text == text_snapshot
 
 
 @pytest.mark.slow
@@ -110,14 +119,21 @@ async def test_validators_of_others_are_not_removed_for_being_absent_from_the_ma
 
 @pytest.mark.slow
 async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
-    world: SharedWorld, tmp_path: Path
+    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    with pytest.raises(InvalidField, match="solo would have 1 of 1 votes"):
+    with pytest.raises(InvalidField) as caught:
         founded(cards(tmp_path, solo=1))
-    with pytest.raises(InvalidField, match="big would have 3 of 4 votes"):
+    assert "solo" in str(caught.value)
+    assert "1 of 1" in str(caught.value)
+    assert str(caught.value) == text_snapshot
+    with pytest.raises(InvalidField) as caught:
         founded(cards(tmp_path, big=3, small=1))
-    with pytest.raises(InvalidField, match="no party may change the members alone"):
+    assert "big" in str(caught.value)
+    assert "3 of 4" in str(caught.value)
+    assert str(caught.value) == text_snapshot
+    with pytest.raises(InvalidField) as caught:
         founded(cards(tmp_path, one=1, two=1, three=1), threshold=1)
+    assert str(caught.value) == text_snapshot
     second_key = [*world.chain.current.governance, key_entry(signer("ada's second").public_key, 1)]
     for draft in (
         world.admitting(cards(tmp_path, giant=9)[0]),
@@ -130,7 +146,10 @@ async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
         world.chain.offer(add_signature(draft.document, world["ada"].signer))
     world["ada"].edit(party("ada", 7))
     await world.rounds()
-    assert "ada would have 7 of 10 votes" in world["ada"].condition("Degraded")[1]
+    text = world["ada"].condition("Degraded")[1]
+    assert "ada" in text
+    assert "7 of 10" in text
+    assert text == text_snapshot
     assert (world.members, world["bo"].waiting()) == (INITIAL_MEMBERS, [])
 
 
@@ -151,32 +170,41 @@ async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
     assert not [seed for seed in seeds for data in sent if seed in data or seed.hex().encode() in data]
 
 
-async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(world: SharedWorld, tmp_path: Path) -> None:
+async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(
+    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     check_shared_genesis(world.genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(HashMismatch):
         check_shared_genesis(SharedWorld(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(WrongWorld):
         check_shared_genesis(world.genesis, world_id="borealis", pinned=world.pinned)
     alone = Party(tmp_path / "alone", SharedChain(), party("alone"))
-    with pytest.raises(InvalidField, match="a party makes no genesis"):
+    with pytest.raises(InvalidField) as caught:
         alone.restart()
+    assert str(caught.value) == text_snapshot
 
 
-async def test_genesis_of_a_single_owner_world_is_rejected_as_a_shared_one(tmp_path: Path) -> None:
+async def test_genesis_of_a_single_owner_world_is_rejected_as_a_shared_one(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     genesis = OneMachine(tmp_path, declared(own_world(4))).home.genesis()
-    with pytest.raises(InvalidField, match="belongs to one home"):
+    with pytest.raises(InvalidField) as caught:
         check_shared_genesis(genesis, world_id="aurora", pinned=genesis_hash(genesis))
+    assert str(caught.value) == text_snapshot
 
 
-async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(world: SharedWorld) -> None:
+async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     assert world.genesis.parameters.leaseless
     assert [config.lease.kind for home in world.parties.values() for config in home.fleet.configs] == ["none"] * 4
     parameters = dataclasses.replace(world.genesis.parameters, leaseless=False)
     leased = dataclasses.replace(world.genesis, parameters=parameters, signatures=())
     for home in world.parties.values():
         leased = add_signature(leased, home.signer)
-    with pytest.raises(InvalidField, match="belongs to one home"):
+    with pytest.raises(InvalidField) as caught:
         check_shared_genesis(leased, world_id="aurora", pinned=genesis_hash(leased))
+    assert str(caught.value) == text_snapshot
 
 
 # Changes that the parties sign automatically
@@ -307,13 +335,13 @@ async def test_drafts_that_affect_other_parties_are_not_signed_automatically(wor
 
 
 @pytest.mark.slow
-async def test_paused_party_signs_nothing(world: SharedWorld) -> None:
+async def test_paused_party_signs_nothing(world: SharedWorld, text_snapshot: SnapshotAssertion) -> None:
     for name in ("cy", "di"):
         world[name].edit(party(name, paused=True))
     world["ada"].edit(key_of("ada", generation=2))
     await world.rounds()
     assert world.members == INITIAL_MEMBERS
-    assert "1 more of" in world["ada"].condition("Progressing")[1]
+    assert world["ada"].condition("Progressing")[1] == text_snapshot
 
 
 # Changes that administrators must sign
@@ -327,7 +355,7 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
     told = world["cy"].condition("Progressing")[1].split("; ")
     for draft, other in itertools.permutations(drafts.values()):
         (says,) = [part for part in told if part.endswith(draft.file_name)]
-        assert (says.count("waits for signatures"), other.file_name in says) == (1, False)
+        assert (says.count(draft.title), other.title in says, other.file_name in says) == (1, False, False)
 
 
 async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(
@@ -361,21 +389,26 @@ async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
     assert [one.document for one in world["bo"].waiting()] == [draft.document]
 
 
-async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(world: SharedWorld) -> None:
+async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     draft = world.admitting(world.join("eve").card())
-    assert draft.missing() == "3 more of ada, bo, cy, di must sign; eve signs by joining"
+    text = draft.missing()
+    assert "ada, bo, cy, di" in text
+    assert "eve" in text
+    assert text == text_snapshot
     world["ada"].sign(draft)
     await world.rounds(2)
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
 
 
 @pytest.mark.slow
-async def test_removed_party_reports_its_removal(world: SharedWorld) -> None:
+async def test_removed_party_reports_its_removal(world: SharedWorld, text_snapshot: SnapshotAssertion) -> None:
     draft = world.removing("di")
     for name in ("ada", "bo", "cy"):
         world[name].sign(draft)
     await world.rounds()
-    assert "the others have removed this party" in world["di"].condition("Progressing")[1]
+    assert world["di"].condition("Progressing")[1] == text_snapshot
 
 
 @pytest.mark.slow
@@ -397,7 +430,9 @@ async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_
 
 
 @pytest.mark.slow
-async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(world: SharedWorld) -> None:
+async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     world["ada"].sign(world.removing("di"))
     world["di"].edit(key_of("di", generation=2, **SHORT_OVERLAP))
     world["ada"].edit(governance_of("ada", generation=2))
@@ -412,7 +447,7 @@ async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_v
     await world.rounds()
     assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
     assert world["di"].condition("Progressing")[0] == "NotAdmitted"
-    assert "take in a fourth party" in world["ada"].condition("FaultTolerant")[1]
+    assert world["ada"].condition("FaultTolerant")[1] == text_snapshot
 
 
 @pytest.mark.slow
@@ -529,7 +564,9 @@ async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_r
 # Status and rolling restarts
 
 
-async def test_status_reports_the_quorum_across_all_parties(world: SharedWorld) -> None:
+async def test_status_reports_the_quorum_across_all_parties(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     ada = world["ada"]
     world.chain.silent.add("di-0")
     await world.rounds(2)
@@ -543,7 +580,9 @@ async def test_status_reports_the_quorum_across_all_parties(world: SharedWorld) 
     world.chain.silent.add("cy-0")
     await world.rounds(2)
     assert ada.condition("QuorumAvailable")[0] == "QuorumLost"
-    assert "away: cy-0, di-0" in ada.condition("QuorumAvailable")[1]
+    text = ada.condition("QuorumAvailable")[1]
+    assert "cy-0, di-0" in text
+    assert text == text_snapshot
 
 
 async def test_connected_peers_count_as_in_sync_if_an_older_node_reports_no_members(world: SharedWorld) -> None:
@@ -556,13 +595,16 @@ async def test_connected_peers_count_as_in_sync_if_an_older_node_reports_no_memb
 
 
 @pytest.mark.slow
-async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(world: SharedWorld) -> None:
+async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     ada, round_ms = world["ada"], 4 * PARTY_TURN_MS
     world.now_ms += round_ms - world.now_ms % round_ms
     world.chain.silent.add("di-0")
     ada.edit(party("ada", mempool={"maxActions": 5000}))
     await world.rounds(3)
-    assert any("the quorum needs ada-0" in note for note in ada.base.notes)
+    (note,) = [note for note in ada.base.notes if "ada-0" in note and "quorum" in note]
+    assert note == text_snapshot
     world.chain.silent.clear()
     world.now_ms += PARTY_TURN_MS
     await world.rounds(3)

@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
@@ -21,13 +22,17 @@ async def status_with(party: Party, **fields: Any) -> WorldState:
     return await party.passes(2)
 
 
-async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(world: SharedWorld) -> None:
+async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     keys = world["ada"].base.keys
     world.chain.silent.update(("cy-0", "di-0"))
     stalled = ProgressVerdict(state="NoQuorum", message="2 of 4 validators are in touch", stalled=True)
     state = await status_with(world["ada"], sync_state=LAGGING, sync_reason=NOT_COMPARED, progress=stalled)
     (note,) = state.notes
-    assert note.startswith("QuorumLost: 2 of 4 votes can be given and 3 are needed; away: cy-0, di-0. ")
+    assert note.startswith("QuorumLost: ")
+    assert all(token in note for token in ("2 of 4", "cy-0, di-0"))
+    assert note == text_snapshot
     assert (state.phase, state.voting, state.problems) == ("NoQuorum", 2, ())
     assert [member.phase for member in (*state.nodes, *state.others)] == ["Waiting", "Waiting", "Away", "Away"]
     assert state.keys == keys != ()
@@ -37,37 +42,43 @@ async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(wor
 @pytest.mark.parametrize(
     ("offsets_s", "expected", "kind"),
     [
-        ((-600, -600, -600), "this machine's clock is 10 minutes ahead of bo-0, cy-0, di-0", "Degraded"),
-        ((0, 0, -600), "the clock of di-0 is 10 minutes behind ada-0, bo-0, cy-0", "FaultTolerant"),
+        ((-600, -600, -600), "bo-0, cy-0, di-0", "Degraded"),
+        ((0, 0, -600), "ada-0, bo-0, cy-0", "FaultTolerant"),
     ],
+    ids=["own_clock", "other_party"],
 )
 async def test_clock_skew_is_reported_in_a_note(
-    world: SharedWorld, offsets_s: tuple[int, ...], expected: str, kind: str
+    world: SharedWorld, offsets_s: tuple[int, ...], expected: str, kind: str, text_snapshot: SnapshotAssertion
 ) -> None:
     members = tuple(
         MemberSeen(node_id=name, connected=True, in_step=True, clock_offset_ms=1000 * seconds)
         for name, seconds in zip(("bo-0", "cy-0", "di-0"), offsets_s, strict=True)
     )
     state = await status_with(world["ada"], members=members)
-    assert state.notes == (f"ClocksDiffer: {expected}; synchronize the clocks (NTP)",)
+    (note,) = state.notes
+    assert note.startswith("ClocksDiffer: ")
+    assert all(token in note for token in (expected, "10 minutes"))
+    assert note == text_snapshot
     assert (world["ada"].condition(kind)[0], state.settled) == ("ClocksDiffer", True)
 
 
 @pytest.mark.parametrize(
     ("proposal_state", "signers", "expected"),
     [
-        ("shadowed", ["bo"], "`agentworld proposal show 7`, then `agentworld proposal approve 7`"),
-        ("shadowed", ["ada", "bo"], "approval of 1 of cy, di. This party has signed it"),
-        ("proposed", ["bo"], "`agentworld proposal shadow 7`"),
+        ("shadowed", ["bo"], "`agentworld proposal approve 7`"),
+        ("shadowed", ["ada", "bo"], "cy, di"),
+        ("proposed", ["bo"], "`agentworld proposal dry-run 7`"),
         ("approved", ["bo", "cy", "di"], "`agentworld proposal apply 7`"),
     ],
+    ids=["needs_own_approval", "needs_other_approvals", "needs_dry_run", "approved"],
 )
 async def test_open_proposal_is_reported_with_the_next_command(
-    world: SharedWorld, proposal_state: str, signers: list[str], expected: str
+    world: SharedWorld, proposal_state: str, signers: list[str], expected: str, text_snapshot: SnapshotAssertion
 ) -> None:
     proposal = OpenProposal(number=7, state=proposal_state, key_ids=tuple(world[n].signer.key_id for n in signers))
     state = await status_with(world["ada"], open_proposals=(proposal,))
     (note,) = state.notes
     assert note.startswith("ProposalOpen: proposal 7 ")
-    assert note.endswith(expected)
+    assert expected in note
+    assert note == text_snapshot
     assert state.settled

@@ -251,14 +251,15 @@ def test_lone_surrogate_is_rejected_with_its_field(text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("tiny", [b"\x80", b"\xa0", b"\x81" * 12 + b"\x80", b"\x98\x00", b"\x82\x61a\x80"])
-def test_input_with_too_many_containers_is_rejected_before_allocation(tiny):
+def test_input_with_too_many_containers_is_rejected_before_allocation(tiny, text_snapshot):
     """Four million empty lists fit in 4 MiB, but decoding them would need 300 MiB and block the process for seconds."""
     count = 64 * 1024 // len(tiny)
     data = b"\x82\x18\x1f\x9a" + count.to_bytes(4, "big") + tiny * count
     tracemalloc.start()
     try:
-        with pytest.raises(MalformedEncoding, match="more lists"):
+        with pytest.raises(MalformedEncoding) as caught:
             decode(messages.Actions, data)
+        assert str(caught.value) == text_snapshot
         assert tracemalloc.get_traced_memory()[1] < 2 * len(data)
     finally:
         tracemalloc.stop()

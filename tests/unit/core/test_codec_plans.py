@@ -11,6 +11,7 @@ from typing import Annotated, Any, ClassVar
 
 import cbor2
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core import codec_plans
 from agentworld_core.codec import (
@@ -225,25 +226,22 @@ def test_trailing_appended_fields_with_default_values_are_omitted(value: Extende
 
 
 @pytest.mark.parametrize(
-    ("plain", "says"),
-    [
-        ([250, "a", 0], "must be left out"),
-        ([250, "a", 3, None], "must be left out"),
-        ([250, "a", False], "must be"),
-        ([250], "is no appending"),
-        ([250, "a", 3, 4, 5], "has 4 fields; this version knows 3 of appending"),
-    ],
+    "plain", [[250, "a", 0], [250, "a", 3, None], [250, "a", False], [250], [250, "a", 3, 4, 5]], ids=repr
 )
-def test_non_canonical_encoding_of_appended_fields_is_rejected(plain: list[Any], says: str) -> None:
-    with pytest.raises(MalformedEncoding, match=says):
+def test_non_canonical_encoding_of_appended_fields_is_rejected(
+    plain: list[Any], text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(MalformedEncoding) as caught:
         decode(ExtendedMessage, cbor2.dumps(plain))
+    assert str(caught.value) == text_snapshot
 
 
-def test_appended_fields_must_come_last() -> None:
+def test_appended_fields_must_come_last(text_snapshot: SnapshotAssertion) -> None:
     class Wrong:
         SCHEMA_NUMBER, SCHEMA_NAME, KEEPS_ENCODING = 251, "wrong", False
         size: Annotated[U64, APPENDED] = 0
         name: Id = "a"
 
-    with pytest.raises(TypeError, match="must be last"):
+    with pytest.raises(TypeError, match=r"Wrong") as caught:
         plan_of(dataclasses.dataclass(Wrong))
+    assert str(caught.value) == text_snapshot

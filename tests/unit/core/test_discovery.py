@@ -3,6 +3,7 @@
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import InvalidSignature, StateMismatch
@@ -34,14 +35,15 @@ def test_new_keys_are_published_first_and_then_the_most_overdue() -> None:
     assert said.due(["c", "b", "a", "d"], 201, interval_ms=100, limit=2) == ["a", "c"]
 
 
-def test_head_is_trusted_only_with_a_valid_certificate_of_a_known_epoch() -> None:
+def test_head_is_trusted_only_with_a_valid_certificate_of_a_known_epoch(text_snapshot: SnapshotAssertion) -> None:
     chain = Chain()
     chain.commit(register("ada"))
     directory = {1: chain.genesis.directory}.get
     head = make_head(chain.bundles[0])
     assert proven_height(head, directory) == 1
-    with pytest.raises(StateMismatch, match="not known"):
+    with pytest.raises(StateMismatch, match=r"^directory_epoch: ") as caught:
         proven_height(head, lambda _epoch: None)
+    assert str(caught.value) == text_snapshot
     certificate = dataclasses.replace(head.certificate, height=9)
     with pytest.raises(InvalidSignature):
         proven_height(dataclasses.replace(head, height=9, certificate=certificate), directory)

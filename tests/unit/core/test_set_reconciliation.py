@@ -7,6 +7,7 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.set_reconciliation import (
@@ -65,7 +66,8 @@ def test_random_cells_do_not_decode() -> None:
         assert decode_sketch([chance.getrandbits(96) for _ in range(size)]) is None
 
 
-def test_truncated_cells_are_rejected_and_the_sketch_size_is_capped() -> None:
-    with pytest.raises(MalformedEncoding, match="whole numbers of 12 bytes"):
+def test_truncated_cells_are_rejected_and_the_sketch_size_is_capped(text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(MalformedEncoding, match=r"12 bytes") as caught:
         unpack_integers(b"x" * 13, CELL_BYTES)
+    assert str(caught.value) == text_snapshot
     assert next_size(MAX_CELLS) == MAX_CELLS

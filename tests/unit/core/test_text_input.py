@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text, parse_json, parse_json_stream
@@ -38,53 +39,51 @@ def test_utf_16_without_bom_and_concatenated_files_with_boms_are_read() -> None:
     assert decode_text("\ufeffa\r\n\ufeffb".encode(), field="file") == "a\nb"
 
 
-def test_legacy_encodings_and_other_file_formats_are_rejected_with_a_hint() -> None:
+def test_legacy_encodings_and_other_file_formats_are_rejected_with_a_hint(text_snapshot: SnapshotAssertion) -> None:
     with pytest.raises(InvalidField) as caught:
         decode_text('{\n"text": "Grüße"}'.encode("cp1252"), field="file")
     assert "line 2, column 12" in caught.value.message
     assert caught.value.value == '"text": "Gr\N{REPLACEMENT CHARACTER}'
-    assert caught.value.remedy == "save the file as UTF-8"
-    for data, says in (
-        (b"\0asm\1\0\0\0\xff", "binary data"),
-        (b"{\\rtf1\\ansi {}}", "plain text"),
-        (b"\n<!DOCTYPE html>\n<html>", "the raw one"),
-    ):
+    assert str(caught.value) == text_snapshot
+    for data in (b"\0asm\1\0\0\0\xff", b"{\\rtf1\\ansi {}}", b"\n<!DOCTYPE html>\n<html>"):
         with pytest.raises(InvalidField) as caught:
             decode_text(data, field="file")
-        assert says in str(caught.value)
+        assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "says"),
+    ("text", "place"),
     [
-        ('{"a": 1,\n "b": {"a": 1, "\\u0061": 2}}', "line 2, column 16", "twice"),
-        ('{"a": 1, // one\n}', "line 1, column 10", "comments"),
-        ('{"a": 1,\n}', "line 1, column 8", "remove the comma"),
-        ("{'a': 1}", "line 1, column 2", "double quotes"),
-        ('{"a": None}', "line 1, column 7", "write null"),
-        ("{a: 1}", "line 1, column 2", "double quotes"),
-        ('{"a": 1,5}', "line 1, column 9", "no comma in it"),
-        ('{"a": 1,5, "b": 2}', "line 1, column 9", "no comma in it"),
-        ('{"a": 1', "line 1, column 8", "ends too early"),
-        ('{"a": "b\n"}', "line 1, column 9", "line break"),
-        ('{"a":\n1.5}', "line 2, column 1", "whole number"),
-        ("[1.0]", "line 1, column 2", "write 1"),
-        ("```json\n{}\n```", "line 1, column 1", "Markdown"),
-        ("[0, NaN]", "line 1, column 5", "whole number"),
-        (f"[{2**64}]", "line 1, column 2", "64 bits"),
-        ("9" * 5000, "line 1, column 1", "64 bits"),
-        ('["x", "\\ud83c"]', "line 1, column 7", "half a character"),
-        ("{} {}", "line 1, column 4", "one document"),
-        ("{\xa0}", "line 1, column 2", "plain space"),
-        (" \n", "", "empty"),
-        ("[" * 100_000, "", "too deep"),
+        pytest.param('{"a": 1,\n "b": {"a": 1, "\\u0061": 2}}', "line 2, column 16", id="duplicate-key"),
+        pytest.param('{"a": 1, // one\n}', "line 1, column 10", id="comment"),
+        pytest.param('{"a": 1,\n}', "line 1, column 8", id="trailing-comma"),
+        pytest.param("{'a': 1}", "line 1, column 2", id="single-quotes"),
+        pytest.param('{"a": None}', "line 1, column 7", id="python-none"),
+        pytest.param("{a: 1}", "line 1, column 2", id="unquoted-key"),
+        pytest.param('{"a": 1,5}', "line 1, column 9", id="decimal-comma"),
+        pytest.param('{"a": 1,5, "b": 2}', "line 1, column 9", id="decimal-comma-before-key"),
+        pytest.param('{"a": 1', "line 1, column 8", id="unclosed"),
+        pytest.param('{"a": "b\n"}', "line 1, column 9", id="line-break"),
+        pytest.param('{"a":\n1.5}', "line 2, column 1", id="fraction"),
+        pytest.param("[1.0]", "line 1, column 2", id="whole-float"),
+        pytest.param("```json\n{}\n```", "line 1, column 1", id="markdown"),
+        pytest.param("[0, NaN]", "line 1, column 5", id="nan"),
+        pytest.param(f"[{2**64}]", "line 1, column 2", id="65-bits"),
+        pytest.param("9" * 5000, "line 1, column 1", id="5000-digits"),
+        pytest.param('["x", "\\ud83c"]', "line 1, column 7", id="surrogate"),
+        pytest.param("{} {}", "line 1, column 4", id="two-documents"),
+        pytest.param("{\xa0}", "line 1, column 2", id="no-break-space"),
+        pytest.param(" \n", "", id="empty"),
+        pytest.param("[" * 100_000, "", id="too-deep"),
     ],
 )
-def test_invalid_json_is_rejected_with_position_and_remedy(text: str, place: str, says: str) -> None:
+def test_invalid_json_is_rejected_with_position_and_remedy(
+    text: str, place: str, text_snapshot: SnapshotAssertion
+) -> None:
     with pytest.raises(InvalidField) as caught:
         parse_json(text, field="file")
     assert place in caught.value.message
-    assert says in str(caught.value)
+    assert str(caught.value) == text_snapshot
 
 
 def test_stream_yields_single_line_and_multi_line_documents_with_line_numbers() -> None:

@@ -280,10 +280,10 @@ def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, A
 
 def test_worked_example_in_the_docs_matches_its_vector() -> None:
     text = (DOCS / "wire-format.md").read_text(encoding="utf-8")
-    example = text[text.index("## A worked example") : text.index("## Gossip")]
+    example = text[text.index("<!-- example: generated") : text.index("<!-- end of example")]
     entry = next(entry for entry in FILE["messages"] if entry["name"] == "action")
-    said = "".join(example[example.index("these are the bytes") :].split("```")[1].split())
-    assert said == entry["encoding"]
+    last_block = re.findall(r"```text\n(.*?)```", example, flags=re.DOTALL)[-1]
+    assert "".join(last_block.split()) == entry["encoding"]
     for name in ("seed", "public_key", "key_id"):
         assert entry["signatures"][0][name] in example
     signature = entry["signatures"][0]["signature"]

@@ -12,14 +12,15 @@ from tests.unit.core.world.agents import signer
 from tests.unit.node.api.test_typescript_client import run
 
 
-async def test_action_queued_after_leave_fails_and_a_resubmitted_leave_has_no_effect(node):
+async def test_action_queued_after_leave_fails_and_a_resubmitted_leave_has_no_effect(node, text_snapshot):
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
         leaving, late = ada.agent.act("agent.leave", {}), ada.agent.act("agent.move", {"to": [1, 1]})
         receipts = await submit_all(ada.client, [leaving, late], wait=True)
         assert [(one["ok"], one["message"]) for one in receipts] == [(True, ""), (False, "ada has left the world")]
-        with pytest.raises(ActionNotTaken, match="to come back") as refused:
+        with pytest.raises(ActionNotTaken) as refused:
             await ada.act("agent.move", to=[1, 1])
+        assert str(refused.value) == text_snapshot
         assert refused.value.code == "not_found"
         assert (await ada.submit(leaving)).height == receipts[0]["height"]
         await ada.register(5, 5)

@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import connect
 from agentworld_client.agent_keys import kept
@@ -26,18 +27,23 @@ EXAMPLE = ROOT / "examples" / "agents" / "walker.py"
 GUIDE = ROOT / "docs/guides/python-agents.md"
 
 
-async def test_agent_gets_receipts_and_errors_for_its_actions(node: RunningNode, tmp_path: Path) -> None:
+async def test_agent_gets_receipts_and_errors_for_its_actions(
+    node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     save(signer("ada"), tmp_path / "ada.pem")
     async with connect(node.url, key=str(tmp_path / "ada.pem"), agent="ada") as ada:
         await ada.register(1, 2)
         await ada.register()
         receipt = await ada.act("agent.move", to=[3, 4])
         assert (receipt.ok, receipt.height) == (True, node.height)
-        with pytest.raises(ActionNotTaken, match="bob is not registered") as refused:
+        with pytest.raises(ActionNotTaken) as refused:
             await ada.act("message.send", to="bob", body="hello")
+        assert "bob" in str(refused.value)
+        assert str(refused.value) == text_snapshot
         assert refused.value.code == "not_found"
-        with pytest.raises(ActionNotTaken, match="such as"):
+        with pytest.raises(ActionNotTaken) as caught:
             await ada.act("agent.move", too=[3, 4])
+        assert caught.value.remedy == text_snapshot
         async for event in ada.events(receipt.height):
             if event.caused_by == receipt.action_id:
                 assert (event.kind, event.payload["to"]) == ("agent.moved", [3, 4])
@@ -113,13 +119,17 @@ async def test_action_with_unknown_outcome_can_be_resubmitted(node: RunningNode)
         assert first == again
 
 
-async def test_connect_reports_a_missing_key_file_or_an_invalid_address(tmp_path: Path) -> None:
+async def test_connect_reports_a_missing_key_file_or_an_invalid_address(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     with pytest.raises(NotFound, match="keys generate"):
         async with connect(key=tmp_path / "none.pem", agent="ada"):
             pass
-    with pytest.raises(InvalidField, match="address of a gateway"):
+    with pytest.raises(InvalidField) as caught:
         async with connect("nowhere", key=signer("ada"), agent="ada"):
             pass
+    assert "nowhere" in str(caught.value)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
@@ -54,19 +55,24 @@ async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp
             assert (entry["about"]["key_id"], entry["asked_by"], entry["reason"]) == (LEAKED, GOV, "leaked")
 
 
-async def test_refused_document_is_logged_once_with_reason_and_sender(tmp_path: Path) -> None:
+async def test_refused_document_is_logged_once_with_reason_and_sender(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     async with memory_world(Material(tmp_path, validators=("v0",))) as world:
         forged = revocation(LEAKED, by="v0")
         async with world.nodes["v0"].client() as client:
             for _ in range(3):
-                with pytest.raises(GatewayError, match="is not a governance key"):
+                with pytest.raises(GatewayError) as caught:
                     await client.publish_revocation(forged)
+                assert caught.value.message == text_snapshot
+                message = caught.value.message
             skipping = dataclasses.replace(next_epoch(world.material.genesis.directory), epoch=7)
-            with pytest.raises(GatewayError, match="the next epoch is 2"):
+            with pytest.raises(GatewayError) as caught:
                 await client.publish_directory(skipping)
+            assert str(caught.value) == text_snapshot
         (entry,) = await audit_entries(world, "v0", "revocation")
         assert (entry["outcome"], entry["asked_by"]) == ("refused", "control")
-        assert "is not a governance key" in entry["reason"]
+        assert message in entry["reason"]
         assert [entry["outcome"] for entry in await audit_entries(world, "v0", "directory")] == ["applied", "refused"]
 
         liar = world.network("v1")

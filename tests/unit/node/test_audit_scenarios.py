@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.audit.verifier import VerificationReport, Verifier
@@ -78,20 +79,24 @@ async def test_data_directory_verifies_after_stop_and_restart(world: MemoryWorld
         assert (await audit(client, world, start=SNAPSHOT + 1)).from_height == SNAPSHOT + 1
 
 
-async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(world: MemoryWorld) -> None:
+async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     node = world.nodes["g0"]
     await node.node.ledger.wait_until_idle()
     head = node.node.ledger.chain.block_hash
     corrupt_snapshot_chunk(node)
     folder = DataDirSource(data_folder(node))
     verifier = Verifier(await folder.genesis(), replay=True)
-    with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:
+    with pytest.raises(VerificationFailed) as caught:
         await verifier.verify(folder, start=SNAPSHOT + 1)
+    assert caught.value.message.partition(":")[0] == text_snapshot
     folder.close()
     assert (caught.value.height, verifier.chain.height) == (SNAPSHOT, 0)
     async with GatewayClient(node.url, patience=0) as client:
-        with pytest.raises(VerificationFailed, match="snapshot is wrong"):
+        with pytest.raises(VerificationFailed) as caught:
             await audit(client, world, start=SNAPSHOT + 1)
+        assert caught.value.message.partition(":")[0] == text_snapshot
         # The blocks are intact, so a verification that starts at the genesis does not need the snapshot.
         assert (await audit(client, world)).block_hash == head
 

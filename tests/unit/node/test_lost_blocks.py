@@ -6,13 +6,18 @@ import shutil
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus.events import HeightStarted
 from agentworld_node.consensus import validator
+from agentworld_node.node import Node
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
-NO_BLOCK = "it has no block of a world that had 1, and waits for a node that has them"
+
+def is_waiting_for_lost_blocks(node: Node) -> bool:
+    """Return whether the node reports the blocks that it has lost as the reason why it is not ready."""
+    return node.sync.lost_blocks and node.not_ready() == node.sync.behind()
 
 
 async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
@@ -23,7 +28,9 @@ async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
 
 
 @pytest.mark.slow
-async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(tmp_path: Path) -> None:
+async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     material = Material(tmp_path, others=("g0",))
     async with memory_world(material) as world:
         _, first = registrations(1)
@@ -36,11 +43,15 @@ async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_re
         material.write_settings({"reached": 1})
 
         await world.start("v1", "v2", "v3", "g0")
+        reasons = set()
         for running in world.nodes.values():
             if not running.task.done():
                 await eventually(running.node.revocations_synced.is_set, what="a quorum that could vote")
-                await eventually(lambda node=running.node: node.not_ready() == NO_BLOCK, what="the reason")
+                await eventually(lambda node=running.node: is_waiting_for_lost_blocks(node), what="the reason")
+                reasons.add(running.node.not_ready())
                 assert running.node.engine.view() is None, "it has not begun to vote"
+
+        assert reasons == text_snapshot
 
         shutil.copytree(kept, material.node_folder("v0") / "data")
         await world.start("v0")
@@ -51,7 +62,9 @@ async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_re
 
 
 @pytest.mark.slow
-async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(tmp_path: Path) -> None:
+async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     material = Material(tmp_path)
     async with memory_world(material) as world:
         await world.commit("v0", registrations(1)[1])
@@ -69,15 +82,17 @@ async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is
         for running in world.nodes.values():
             await eventually(running.node.revocations_synced.is_set, what="a quorum that could vote")
             assert running.node.engine.view() is None, "it has not begun to vote"
-            says = "it has blocks up to 1 of a world that had 2, and waits for a node that has them"
-            await eventually(lambda node=running.node, says=says: node.not_ready() == says, what="the reason")
+            await eventually(lambda node=running.node: is_waiting_for_lost_blocks(node), what="the reason")
+            assert running.node.not_ready() == text_snapshot
 
         material.write_settings({"reached": 1})  # an administrator accepts the loss of block 2
         await world.commit("v0", registrations(1, prefix="c")[1])
         await world.height(2)
 
 
-async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(alone: MemoryWorld) -> None:
+async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     await alone.start("v0", "g0")
     await alone.commit("v0", registrations(1)[1])
     await alone.height(1)
@@ -85,7 +100,7 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(alo
     await alone.nodes["g0"].stop()
     alone.material.write_settings({"reached": 1})
     (again,) = await alone.start("v0")
-    assert again.node.not_ready() == NO_BLOCK
+    assert again.node.not_ready() == text_snapshot
     await alone.start("g0")
     await alone.commit("v0", registrations(1, prefix="b")[1])
     await alone.height(2)

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import json
+import re
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts, WorkPending
 from agentworld_core.consensus.height import draft_proposal, draft_vote
+from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import protocol, topic
@@ -137,7 +141,9 @@ async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
     await start(world, "v1")
     returned = world.nodes["v1"].node
     committing = asyncio.create_task(commit(world, "v0", "c"))
-    await eventually(lambda: "waits for v2" in (returned.not_ready() or ""), what="the status names v2")
+    await eventually(
+        lambda: re.match(rf"{VOTE_RECORD_LOST}\D* v2 ", returned.not_ready() or ""), what="the status names v2"
+    )
     await eventually(lambda: returned.progress.verdict().state == "RecoveringVotes", what="the verdict")
     assert returned.metrics.total("agentworld_votes_signed_total") == 0
 
@@ -147,12 +153,15 @@ async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
     assert_nobody_is_accused(world)
 
 
-async def test_resume_voting_ends_the_wait_for_an_unreachable_member(world: MemoryWorld) -> None:
+async def test_resume_voting_ends_the_wait_for_an_unreachable_member(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     await world.nodes["v2"].stop()
     await world.nodes["v1"].stop()
     words = ["resume-voting", "--node-data", str(data_dir(world, "v1"))]
     refused = CliRunner().invoke(store_app, words)
-    assert (refused.exit_code, "no node is running" in refused.output) == (1, True)
+    assert (refused.exit_code, "--node-data" in refused.output) == (1, True)
+    assert json.loads(CliRunner().invoke(store_app, [*words, "-o", "json"]).output)["error"]["message"] == text_snapshot
     replace_data(world, "v1", None)
     await start(world, "v1")
     await eventually(lambda: "store resume-voting" in (world.nodes["v1"].node.not_ready() or ""), what="the advice")

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.status import NO_PEER
 from agentworld_core import native
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, StateMismatch, WrongWorld
@@ -50,12 +52,15 @@ class TestStartup:
     def node(self, material: Material, **changes: Any) -> Node:
         return Node(material.config("v0", **changes), network=MemoryWorld(material).network("v0"))
 
-    def test_missing_or_invalid_file_is_named_in_the_error(self, tmp_path: Path) -> None:
+    def test_missing_or_invalid_file_is_named_in_the_error(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         material = Material(tmp_path, validators=("v0",))
         with pytest.raises(NotFound, match="genesis"):
             self.node(material, genesis_file=str(tmp_path / "none"))
-        with pytest.raises(NotFound, match="key file"):
+        with pytest.raises(NotFound) as caught:
             self.node(material, identity_file=str(tmp_path / "none"))
+        assert str(caught.value) == text_snapshot
         with pytest.raises(InvalidField, match="genesis_file"):
             self.node(material, genesis_file=str(tmp_path))
         with pytest.raises(WrongWorld, match="genesis"):
@@ -78,9 +83,8 @@ class TestStartup:
         monkeypatch.setattr(native, "why_unused", "is of another version")
         async with memory_world(Material(tmp_path, validators=("v0",))):
             pass
-        assert (
-            caplog.text.count("agent-world-native is of another version, so nodes need more processor time; in ") == 1
-        )
+        (message,) = [message for message in caplog.messages if native.why_unused in message]
+        assert "agent-world-native" in message
 
     async def test_locked_data_directory_and_missing_votes_are_reported_with_a_remedy(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
@@ -100,8 +104,9 @@ class TestStartup:
             taken.bind(("127.0.0.1", 0))
             taken.listen()
             node = self.node(material, http_port=taken.getsockname()[1])
-            with pytest.raises(NotAvailable, match="cannot listen") as caught:
+            with pytest.raises(NotAvailable) as caught:
                 await node.run(http_server(node))
+            assert caught.value.field == "http_port"
             assert caught.value.remedy
         close_unstarted(self.node(material))
 
@@ -120,30 +125,34 @@ class TestStartup:
             (node,) = await world.start("v0", http_host="::")
             assert [host for host, *_ in node.server.addresses] == ["0.0.0.0"]
 
-    async def test_data_directory_with_another_genesis_is_refused(self, tmp_path: Path) -> None:
+    async def test_data_directory_with_another_genesis_is_refused(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         material = Material(tmp_path, validators=("v0",))
         async with memory_world(material) as world:
             await world.commit("v0", registrations(1)[1])
         material.genesis_file.write_bytes(encode(make_genesis(("v0",))))
-        with pytest.raises(InvalidField, match="another genesis"):
+        with pytest.raises(InvalidField) as caught:
             self.node(material)
+        assert caught.value.field == "data_folder"
+        assert str(caught.value) == text_snapshot
 
 
 class TestReadiness:
-    async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path) -> None:
+    async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
         async with memory_world(Material(tmp_path), start=False) as world:
             (node,) = await world.start("v0")
-            assert await get(node.url, "/readyz") == (503, "no peer is connected\n")
+            assert await get(node.url, "/readyz") == (503, f"{NO_PEER}\n")
             assert await get(node.url, "/livez") == (200, "ok\n")
             network = world.network("v1")
             await network.start()
-            assert await get(node.url, "/readyz") == (503, "no peer has answered yet\n")
+            assert await get(node.url, "/readyz") == text_snapshot(name="no answer yet")
             await network.stop()
             await world.start("v1", "v2")
             await eventually(lambda: node.node.not_ready() is None)
             assert await get(node.url, "/readyz") == (200, "ok\n")
             node.node.sync.record_decided(9)
-            assert await get(node.url, "/readyz") == (503, "9 blocks behind\n")
+            assert await get(node.url, "/readyz") == text_snapshot(name="behind")
 
     async def test_draining_node_is_not_ready_but_accepts_actions_until_it_stops(self, node: RunningNode) -> None:
         node.node.stop(after_seconds=3600)

@@ -11,6 +11,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import encode
@@ -36,7 +37,9 @@ from tests.unit.node.material import WORLD, peer_id, registrations, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
 
 
-async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(alone: MemoryWorld) -> None:
+async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     (validator,) = await alone.start("v0")
     _, actions = registrations(2)
     await alone.commit("v0", actions[:1])
@@ -47,7 +50,7 @@ async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(alon
     async with observer.client() as client:
         (refused,) = await client.submit(actions[1:])
         assert refused["error"]["code"] == "unsupported"
-        assert refused["error"]["remedy"] == "submit it to a gateway or a validator of the world"
+        assert refused["error"]["remedy"] == text_snapshot
         assert (await client.receipt(actions[0].action_id))["status"] == "committed"
     await alone.commit("v0", actions[1:])
     await alone.height(2, "g0")
@@ -125,7 +128,7 @@ class TestStandaloneObserver:
 
     @pytest.mark.slow
     async def test_replay_waits_for_a_peer_with_old_blocks_and_then_reports_that_none_has_them(
-        self, alone: MemoryWorld
+        self, alone: MemoryWorld, text_snapshot: SnapshotAssertion
     ) -> None:
         (validator,) = await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
         (storage,) = await alone.start("g0")
@@ -139,21 +142,26 @@ class TestStandaloneObserver:
             await ledger.wait_until_idle()
         await storage.stop()
         async with self.observing(alone, replay=True) as observer:
-            with pytest.raises(NotFound, match=r"no peer has block 1\b.*leave out --replay"):
+            with pytest.raises(NotFound) as caught:
                 async with asyncio.timeout(PATIENCE * 2):
                     await observer.sync()
+            assert "--replay" in caught.value.remedy
+            assert str(caught.value) == text_snapshot
             waiting = asyncio.create_task(observer.sync())
             await asyncio.sleep(observer_module.STALL_SECONDS / 3)
             await alone.start("g0")
             assert (await waiting).head["height"] == ledger.height
 
-    async def test_follow_raises_after_the_observer_has_stopped(self, alone: MemoryWorld) -> None:
+    async def test_follow_raises_after_the_observer_has_stopped(
+        self, alone: MemoryWorld, text_snapshot: SnapshotAssertion
+    ) -> None:
         await alone.start("v0")
         async with self.observing(alone) as observer:
             await observer.sync()
-        with pytest.raises(NotAvailable, match="stopped"):
+        with pytest.raises(NotAvailable) as caught:
             async with asyncio.timeout(PATIENCE):
                 await anext(observer.follow())
+        assert str(caught.value) == text_snapshot
 
     async def test_conflicting_certified_blocks_stop_the_observer_and_store_evidence(
         self, alone: MemoryWorld, tmp_path: Path
@@ -179,12 +187,14 @@ class TestStandaloneObserver:
             assert offender_of(evidence) == "v0"
 
     async def test_startup_errors_name_their_cause(
-        self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         monkeypatch.setattr(observer_module, "GENESIS_TIMEOUT_SECONDS", 0.1)
         silent = await self.fails(alone)
         assert isinstance(silent, NotAvailable)
-        assert "see that the node runs" in str(silent)
+        assert silent.field == "--peer"
+        assert silent.message == text_snapshot
+        assert silent.remedy.split(". ")[:2] == text_snapshot  # a note on libp2p may follow
         (validator,) = await alone.start("v0")
         assert isinstance(await self.fails(alone, world_id="mars"), WrongWorld)
         assert isinstance(await self.fails(alone, genesis_hash="0" * 64), NotFound)

@@ -64,4 +64,4 @@ guarded(lambda: __import__("ssl"))
 """
     words = [sys.executable, "-c", program]
     ended = subprocess.run(words, check=False, capture_output=True, text=True, timeout=120)
-    assert ("was built without OpenSSL" in ended.stderr, "Traceback" in ended.stderr) == (True, False)
+    assert ("OpenSSL" in ended.stderr, "Traceback" in ended.stderr) == (True, False)

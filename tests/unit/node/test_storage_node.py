@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
@@ -33,7 +34,9 @@ async def wait_for_all_blocks(node: RunningNode, height: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([0, 4, 13]))
-async def test_storage_node_holds_all_blocks_and_blobs_without_executing(alone: MemoryWorld, before: int) -> None:
+async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
+    alone: MemoryWorld, before: int, text_snapshot: SnapshotAssertion
+) -> None:
     """The node may be present from the start, or join a running world at block 1 or at a snapshot."""
     (first,) = await alone.start("v0")
     if before:
@@ -53,8 +56,10 @@ async def test_storage_node_holds_all_blocks_and_blobs_without_executing(alone: 
         assert (await client.receipt(entered[0].action_id))["ok"]
         report = await Verifier(await client.genesis(), replay=True).verify(client)
         assert report.height == first.height
-        with pytest.raises(GatewayError, match="has no state"):
+        with pytest.raises(GatewayError) as caught:
             await client.state("world")
+        assert caught.value.code == "unsupported"
+        assert str(caught.value) == text_snapshot
         (refused,) = await client.submit([someone.act("agent.move", {"to": [9, 9]})])
         assert refused["error"]["code"] == "unsupported"
     await store.stop()

@@ -8,6 +8,7 @@ import sqlite3
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.ledger.ledger import Ledger
@@ -40,9 +41,11 @@ def alerts_of(node: RunningNode) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["world.sqlite", "votes.sqlite"])
-async def test_locked_database_is_reported_as_locked_and_not_as_full(node: RunningNode, name: str) -> None:
+async def test_locked_database_is_reported_as_locked_and_not_as_full(
+    node: RunningNode, name: str, text_snapshot: SnapshotAssertion
+) -> None:
     agents, actions = registrations(1)
-    late, cause = agents[0].act("agent.move", {"to": [1, 1]}), f"another process has locked {name}"
+    late = agents[0].act("agent.move", {"to": [1, 1]})
     async with node.client(patience=0) as client:
         with locked(Path(node.node.config.data_folder, name)):
             await client.submit(actions)
@@ -53,6 +56,9 @@ async def test_locked_database_is_reported_as_locked_and_not_as_full(node: Runni
             assert list(alerts) == ["storage_locked"]
             assert (status["storage"]["state"], status["consensus"]["state"]) == ("locked", "StorageLocked")
             messages = [(await get(node.url, "/readyz"))[1], status["consensus"]["message"], alerts["storage_locked"]]
+            cause = node.node.ledger.write_problem.cause
+            assert name in cause
+            assert cause == text_snapshot
             assert [message for message in (*messages, refused["error"]["message"]) if cause not in message] == []
             assert ("agentworld_storage_full 0" in metrics, "agentworld_storage_locked 1" in metrics) == (True, True)
         await eventually(lambda: node.height == 1 and node.node.not_ready() is None)

@@ -4,6 +4,7 @@ import shlex
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.manifests.resources import Metadata
@@ -259,7 +260,7 @@ async def test_deleting_a_world_without_a_genesis_leaves_nothing_behind() -> Non
 
 
 @pytest.mark.slow
-async def test_adoption_waits_until_the_genesis_keys_and_volumes_are_restored() -> None:
+async def test_adoption_waits_until_the_genesis_keys_and_volumes_are_restored(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     await delete(harness)
@@ -273,17 +274,21 @@ async def test_adoption_waits_until_the_genesis_keys_and_volumes_are_restored() 
     assert uid in harness.message("World", "aurora", "Ready")
     harness.kube.objects.update(others)
     await harness.settle()
-    assert "ConfigMap aurora-genesis is not here" in harness.message("World", "aurora", "Ready")
+    text = harness.message("World", "aurora", "Ready")
+    assert "ConfigMap aurora-genesis" in text
+    assert text == text_snapshot
     assert kinds(harness) == {"World", "ConfigMap"}, "no key is made in place of those missing"
     harness.kube.objects.update(secrets)
     harness.kube.objects[("ConfigMap", "default", "aurora-genesis")] = genesis
     await harness.settle()
-    assert "begin again at height 0" in harness.message("World", "aurora", "Ready")
+    text = harness.message("World", "aurora", "Ready")
+    assert "height 0" in text
+    assert text == text_snapshot
     harness.kube.objects.update(volumes)
     for _, _, name in volumes:
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"phase": "Lost"}})
     await harness.settle()
-    assert "begin again at height 0" in harness.message("World", "aurora", "Ready"), "claims came back without volumes"
+    assert harness.message("World", "aurora", "Ready") == text, "claims came back without volumes"
     for _, _, name in volumes:
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"phase": "Bound"}})
     await harness.settle()
@@ -308,7 +313,9 @@ async def test_adoption_waits_for_a_cluster_restore_in_progress() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", few_of([2, 1, 4]))
-async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(lost: int) -> None:
+async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(
+    lost: int, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(4)
     before = data(harness)
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
@@ -318,7 +325,9 @@ async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(lost
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}}, validators={"replicas": 4})
     await harness.settle()
     if lost > 1:
-        assert "keys of aurora-0, aurora-1" in harness.message("World", "aurora", "Ready")
+        text = harness.message("World", "aurora", "Ready")
+        assert "aurora-0, aurora-1" in text
+        assert text == text_snapshot
         harness.kube.objects.update(secrets)
         await harness.settle()
         assert data(harness) == before

@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import AlertsState, LastAlert, ReplayState, SinkState
 from tests.unit.operator.harness import START_MS, Harness, running
@@ -45,7 +46,7 @@ async def test_alerts_are_counted_per_validator_and_in_total() -> None:
 
 
 @pytest.mark.slow
-async def test_dead_letters_emit_one_event_until_all_are_delivered() -> None:
+async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     dead = AlertsState(accepted=2, dead=2, sinks=(SinkState(name="webhook", error="refuses connections"),))
     harness.nodes.alerts = {"aurora-1": dead}
@@ -54,7 +55,9 @@ async def test_dead_letters_emit_one_event_until_all_are_delivered() -> None:
     assert harness.world["deadLetters"] == 2
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "DeadLettersGrowing")
     says = harness.message("World", "aurora", "AlertsDelivered")
-    assert "alerts of aurora-1 could not be delivered to webhook" in says
+    assert "aurora-1" in says
+    assert "webhook" in says
+    assert says == text_snapshot
     # During a replay the alerts are pending rather than dead, but they may fail again.
     for state in (AlertsState(accepted=2, pending=2), dead, AlertsState(accepted=2, delivered=1, pending=1)):
         harness.nodes.alerts["aurora-1"] = state

@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.errors import NewerFormat
@@ -17,7 +18,7 @@ from tests.unit.operator.harness import running
 
 @pytest.mark.parametrize(("data_format", "is_replaced"), [(FORMAT, True), (0, True), (FORMAT + 1, False)])
 async def test_the_canary_checks_the_data_format_of_the_running_validator(
-    data_format: int, is_replaced: bool, monkeypatch: pytest.MonkeyPatch
+    data_format: int, is_replaced: bool, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(1)
     harness.nodes.data_format = data_format
@@ -48,7 +49,9 @@ async def test_the_canary_checks_the_data_format_of_the_running_validator(
     await harness.settle()
     assert (harness.kube.read("Pod", "aurora-0")["metadata"]["uid"] != old_uid) is is_replaced
     if not is_replaced:
-        assert f"has format {FORMAT + 1}" in harness.message("World", "aurora", "Progressing")
+        text = harness.message("World", "aurora", "Progressing")
+        assert f"format {FORMAT + 1}" in text
+        assert text == text_snapshot
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
@@ -60,5 +63,5 @@ def test_the_canary_command_reports_a_newer_format_without_a_traceback(monkeypat
         main()
     error = capsys.readouterr().err
     assert ended.value.code
-    assert f"has format {FORMAT + 1}" in error
+    assert f"format {FORMAT + 1}" in error
     assert "unexpected" not in error

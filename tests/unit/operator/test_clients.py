@@ -114,8 +114,9 @@ async def test_read_times_out_if_the_api_server_keeps_throttling() -> None:
         return web.json_response({}, status=429, headers={"Retry-After": "60"})
 
     async with kube(handler) as api, asyncio.timeout(10):
-        with pytest.raises(KubernetesError, match="no answer"):
+        with pytest.raises(KubernetesError) as caught:
             await dataclasses.replace(api, timeout_seconds=0.2).find("Pod", "n")
+        assert caught.value.status == 0, "a timeout has no HTTP status"
 
 
 async def test_list_follows_pagination_and_requests_are_counted() -> None:

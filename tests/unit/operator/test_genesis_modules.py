@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_core.codec import encode
@@ -65,11 +66,11 @@ async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> Non
     assert harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"], "it came back from the nodes, code and all"
 
 
-async def test_blob_is_looked_up_only_in_labeled_config_maps() -> None:
+async def test_blob_is_looked_up_only_in_labeled_config_maps(text_snapshot: SnapshotAssertion) -> None:
     harness = world_with_module({"blob": content_id(CODE)})
     put(harness, config_map("unlabelled"))
     await harness.once()
-    assert "has this content id in 0 places" in harness.message("World", "aurora", "Ready")
+    assert harness.message("World", "aurora", "Ready") == text_snapshot
     put(harness, config_map("labelled", labels={"agentworld.dev/artifact": "true"}))
     await harness.settle()
     assert harness.world["phase"] == "Ready"
@@ -79,25 +80,25 @@ async def test_blob_is_looked_up_only_in_labeled_config_maps() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("bad", "says"),
+    ("bad", "token"),
     [
-        (None, "configMapKeyRef.name: there is no such ConfigMap (got 'counter'); make it: kubectl create configmap"),
-        ({**config_map(), "binaryData": {}}, "is not in ConfigMap counter, which holds manifest.json"),
-        (
-            {**config_map(), "binaryData": {"counter.wasm": "!"}},
-            "is not in ConfigMap counter, which holds manifest.json",
-        ),
-        ({**config_map(), "data": {}}, "add the module's manifest as manifest.json"),
-        (config_map(text="{"), "ConfigMap counter, manifest.json: is not JSON"),
-        (config_map(text=TEXT.replace("wasm-1", "wasm-2")), "interface_version"),
-        (config_map(code=CODE + b"\0\2\1x"), "is not the code in counter.wasm, which has"),
-        (
+        pytest.param(None, "kubectl create configmap", id="no_config_map"),
+        pytest.param({**config_map(), "binaryData": {}}, "ConfigMap counter", id="no_code"),
+        pytest.param({**config_map(), "binaryData": {"counter.wasm": "!"}}, "ConfigMap counter", id="bad_base64"),
+        pytest.param({**config_map(), "data": {}}, "manifest.json", id="no_manifest"),
+        pytest.param(config_map(text="{"), "ConfigMap counter, manifest.json", id="bad_json"),
+        pytest.param(config_map(text=TEXT.replace("wasm-1", "wasm-2")), "interface_version", id="bad_interface"),
+        pytest.param(config_map(code=CODE + b"\0\2\1x"), "counter.wasm", id="wrong_hash"),
+        pytest.param(
             config_map(code=b"no wasm", text=json.dumps({**json.loads(TEXT), "wasm_hash": content_id(b"no wasm")})),
-            "(counter).code: is no module that a world takes",
+            "(counter).code: ",
+            id="not_wasm",
         ),
     ],
 )
-async def test_invalid_module_config_map_is_reported_and_used_once_fixed(bad: dict[str, Any] | None, says: str) -> None:
+async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
+    bad: dict[str, Any] | None, token: str, text_snapshot: SnapshotAssertion
+) -> None:
     harness = world_with_module()
     if bad is not None:
         put(harness, bad)
@@ -106,11 +107,13 @@ async def test_invalid_module_config_map_is_reported_and_used_once_fixed(bad: di
     assert harness.condition("World", "aurora", "Initialized") == ("False", "InvalidGenesis")
     assert harness.condition("World", "aurora", "Progressing") == ("False", "InvalidGenesis")
     assert harness.world["phase"] == "Invalid"
-    assert says in harness.message("World", "aurora", "Ready")
-    assert "spec.genesis.modules[0]" in harness.message("World", "aurora", "Ready")
+    text = harness.message("World", "aurora", "Ready")
+    assert token in text
+    assert "spec.genesis.modules[0]" in text
+    assert text == text_snapshot
     events = harness.events("InvalidGenesis")
     assert len(events) == 1, "said once, not with every pass"
-    assert says in events[0]
+    assert events[0] == f"InvalidGenesis: {text}"
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
     assert outcome.requeue_seconds is not None, "nothing tells us when a ConfigMap of a person changes"
 
@@ -142,7 +145,7 @@ async def test_modules_that_differ_from_the_genesis_are_reported() -> None:
     assert harness.nodes.document.modules == (MODULE,)
 
 
-async def test_world_is_forked_from_the_state_in_a_config_map() -> None:
+async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: SnapshotAssertion) -> None:
     def past(data: bytes) -> dict[str, Any]:
         return {**config_map("past"), "data": {}, "binaryData": {"past.state": base64.b64encode(data).decode()}}
 
@@ -153,7 +156,7 @@ async def test_world_is_forked_from_the_state_in_a_config_map() -> None:
     world.agent("ada")
     put(harness, past(encode(export_fork_state(world._chain.state))))
     await harness.once()
-    assert "would count in both" in harness.message("World", "aurora", "Ready")
+    assert harness.message("World", "aurora", "Ready") == text_snapshot
     first = export_fork_state(world.fork("atlantis")._chain.state)
     put(harness, past(encode(first)))
     await harness.settle()
@@ -184,11 +187,11 @@ async def test_a_pinned_image_gets_the_protocol_version_of_the_previous_release(
     assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
 
 
-async def test_an_edited_state_limit_points_to_the_proposal_command() -> None:
+async def test_an_edited_state_limit_points_to_the_proposal_command(text_snapshot: SnapshotAssertion) -> None:
     harness = Harness()
     for limit in (2**30, 2**31):
         harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"maxStateBytes": limit})
         await harness.settle()
     message = harness.message("World", "aurora", "FieldsEffective")
     assert "agentworld proposal state-limit" in message
-    assert "another World" not in message
+    assert message == text_snapshot

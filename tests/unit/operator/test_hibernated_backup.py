@@ -6,6 +6,7 @@ Nodes upload their last blocks while they shut down and cannot report that, so t
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.errors import NotAvailable
@@ -36,11 +37,16 @@ async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypat
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_blocks_missing_from_the_bucket_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocks_missing_from_the_bucket_are_reported(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await stopped(Buckets(monkeypatch), saved=8)
     assert harness.world["storage"]["bucketHeight"] == 8
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
-    assert "the blocks after 8 are on the volumes" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "8" in text
+    assert "storage.bucketHeight" in text
+    assert text == text_snapshot
 
 
 @pytest.mark.slow

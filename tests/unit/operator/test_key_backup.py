@@ -7,6 +7,7 @@ import json
 
 import pyrage
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.key_backup import KeyBackup, unseal
 from agentworld_core.signing import Ed25519Signer
@@ -78,7 +79,9 @@ async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> N
     assert harness.world["storage"]["bucketHeight"] == last, "it stays known"
 
 
-async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_world() -> None:
+async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_world(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     harness.nodes.bucket_ms = START_MS
     await harness.settle()
@@ -91,7 +94,9 @@ async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_wo
     harness.apply("World", "aurora", restore={"identityRef": {"name": "key"}})
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
-    assert "name a public key of age in spec.backup.recipients" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "spec.backup.recipients" in text
+    assert text == text_snapshot
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from tests.unit.operator.fake_nodes import FakeNodes
 from tests.unit.operator.harness import Harness, running
@@ -35,7 +36,7 @@ def lose_all(harness: Harness) -> None:
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
 
-async def test_loss_of_all_volumes_is_reported_with_the_lost_height() -> None:
+async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_blocks()
     assert recorded_height(harness) > 0
     assert len(harness.nodes.restarts) == 5, "telling the nodes replaces no pod"
@@ -44,7 +45,9 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height() -> None:
     for condition in ("Ready", "QuorumAvailable"):
         assert harness.condition("World", "aurora", condition) == ("False", "BlocksLost")
     assert harness.condition("World", "aurora", "Degraded") == ("True", "BlocksLost")
-    assert "all nodes have lost their blocks, up to 411" in harness.message("World", "aurora", "Ready")
+    text = harness.message("World", "aurora", "Ready")
+    assert "411" in text
+    assert text == text_snapshot
     assert len(harness.events("BlocksLost")) == 1
     assert harness.world["head"]["height"] == 411
     harness.nodes.slow_sync, harness.nodes.height = [], 411
@@ -95,7 +98,9 @@ def restore_older_volume(harness: Harness, height: int) -> None:
 
 
 @pytest.mark.slow
-async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation() -> None:
+async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await with_blocks()
     lose_all(harness)
     for name in [f"aurora-{number}" for number in range(4)]:
@@ -106,7 +111,9 @@ async def test_world_continues_from_older_blocks_only_with_the_continue_at_annot
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
     says = harness.message("World", "aurora", "Ready")
-    assert "all nodes have lost the blocks from 401 to 411" in says
+    assert "401" in says
+    assert "411" in says
+    assert says == text_snapshot
     for wrong in ("399", "411", "yes", ""):
         harness.kube.merge("World", "aurora", {"metadata": {"annotations": {"agentworld.dev/continue-at": wrong}}})
         await harness.settle()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.keys import generate
 from tests.unit.operator.fake_nodes import secret
@@ -50,7 +51,9 @@ async def test_a_scheduled_rotation_that_is_due_while_no_node_answers_is_pending
     assert harness.condition(*KEY, "Rotating") == ("True", "NodesUnreachable")
 
 
-async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_operator_restarts() -> None:
+async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_operator_restarts(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(1)
     await stop_nodes(harness, "NodesUnreachable")
     harness.apply(*KEY, generation=2)
@@ -59,7 +62,7 @@ async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_
     harness.restart()
     await wait_five_minutes(harness)
     assert harness.condition(*KEY, "Degraded") == ("True", "ProgressDeadlineExceeded")
-    assert "no node answers" in harness.message(*KEY, "Degraded")
+    assert harness.message(*KEY, "Degraded") == text_snapshot
     harness.nodes.unreachable = []
     await harness.settle()
     await wait_five_minutes(harness)
@@ -69,14 +72,14 @@ async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_
     assert harness.condition(*KEY, "Rotating") == ("Unknown", "NodesUnreachable")
 
 
-async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause() -> None:
+async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     await stop_nodes(harness, "NodesUnreachable")
     harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
     await harness.once()
     await wait_five_minutes(harness)
     assert harness.condition(*KEY, "Degraded") == ("True", "RevocationStalled")
-    assert "no node answers" in harness.message(*KEY, "Degraded")
+    assert harness.message(*KEY, "Degraded") == text_snapshot
 
 
 async def test_the_members_of_an_invalid_world_do_not_stay_healthy() -> None:
@@ -176,10 +179,12 @@ async def test_unreachable_validator_has_an_unknown_degraded_condition() -> None
     assert harness.condition(*VALIDATOR, "Degraded") == ("Unknown", "NodesUnreachable")
 
 
-@pytest.mark.parametrize("cause", ["no node answers", "is forbidden"])
-async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(cause: str) -> None:
+@pytest.mark.parametrize("cause", ["nodes_stopped", "secret_forbidden"])
+async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(
+    cause: str, text_snapshot: SnapshotAssertion
+) -> None:
     harness, key = await running(1), ("MembershipKey", "second")
-    if cause == "no node answers":
+    if cause == "nodes_stopped":
         await stop_nodes(harness, "NodesUnreachable")
     else:
         harness.kube.forbidden = ["create Secret second-g1"]
@@ -190,7 +195,9 @@ async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(cau
     assert harness.condition(*key, "Degraded") == HEALTHY
     await wait_five_minutes(harness)
     assert harness.condition(*key, "Degraded") == ("True", "ProgressDeadlineExceeded")
-    assert cause in harness.message(*key, "Degraded")
+    text = harness.message(*key, "Degraded")
+    assert ("second-g1 is forbidden" in text) is (cause == "secret_forbidden")
+    assert text == text_snapshot
 
 
 async def test_rotation_whose_secret_is_rejected_reports_the_api_error() -> None:

@@ -10,6 +10,7 @@ import json
 from collections import Counter
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import MemberRevocations, Reconciliation
 from agentworld_core.codec import encode
@@ -49,7 +50,9 @@ def assert_signed_once_per_epoch(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("roles", [("storage",), ("executor", "storage")])
-async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(roles: tuple[str, ...]) -> None:
+async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(
+    roles: tuple[str, ...], text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(1)
     harness.nodes.roles["store"] = roles
     harness.apply("Validator", "store", world="aurora", roles=list(roles))
@@ -65,7 +68,9 @@ async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(rol
         {1: "Active"},
         ("True", "Serving"),
     )
-    assert "store does not vote" in harness.message("MembershipKey", "store", "Ready")
+    text = harness.message("MembershipKey", "store", "Ready")
+    assert "store" in text
+    assert text == text_snapshot
     assert harness.world["validators"]["summary"] == "1/1"
     assert harness.world["storage"] == {"holders": 2, "wanted": 2, "missing": 0, "pendingNodes": []}
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
@@ -81,7 +86,9 @@ async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(rol
 
 
 @pytest.mark.slow
-async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving() -> None:
+async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.apply("World", "aurora", validators={"replicas": 5})
@@ -94,7 +101,9 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
     await harness.settle()
     assert harness.status("Validator", "aurora-4")["phase"] == "Voting"
     assert harness.world["validators"]["summary"] == "5/5"
-    assert "ValidatorJoined: aurora-4 is a member of the directory of epoch 2" in harness.events("ValidatorJoined")
+    (joined,) = [event for event in harness.events("ValidatorJoined") if "aurora-4" in event]
+    assert "epoch 2" in joined
+    assert joined == text_snapshot
     assert all(harness.nodes.restarts.count(f"aurora-{n}") == 1 for n in range(5))
 
     harness.apply("World", "aurora", validators={"replicas": 4})
@@ -109,28 +118,36 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
 
 
 @pytest.mark.slow
-async def test_refused_removal_is_reported_with_a_remedy() -> None:
+async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     harness.apply("World", "aurora", validators={"replicas": 3})
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "RemovalRefused")
     says = harness.message("World", "aurora", "Degraded")
-    assert says.endswith("aurora-1 is away or behind; bring it back first, or have it leave instead")
+    assert "aurora-1" in says
+    assert says == text_snapshot
     assert "force" not in says, "the world would stand still until aurora-1 is back, which may be never"
     assert harness.condition("Validator", "aurora-3", "Ready") == ("False", "RemovalRefused")
-    assert "aurora-1 is away" in harness.message("Validator", "aurora-3", "Ready")
+    text = harness.message("Validator", "aurora-3", "Ready")
+    assert "aurora-1" in text
+    assert text == text_snapshot
     assert "aurora-3" in harness.kube.names("Pod")
 
 
 @pytest.mark.slow
-async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once() -> None:
+async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(5)
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     assert harness.members == ["aurora-0", "aurora-1", "aurora-2"], "fewer could lose nobody on the way"
     assert harness.condition("World", "aurora", "Degraded") == ("True", "RemovalRefused")
-    assert "keep aurora-1, aurora-2, or force it" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "aurora-1, aurora-2" in text
+    assert f"{FORCE_REMOVE}" in text
+    assert text == text_snapshot
     harness.kube.merge("World", "aurora", {"metadata": {"annotations": {FORCE_REMOVE: "true"}}})
     await harness.settle()
     assert harness.members == ["aurora-0"]
@@ -170,7 +187,7 @@ async def test_suspended_validator_stays_a_member() -> None:
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left() -> None:
+async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.apply("Validator", "hand", world="aurora", weight=1)
     await harness.settle()
@@ -186,7 +203,9 @@ async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left() -
         assert "hand" not in harness.kube.names(kind)
     assert not [name for name in harness.kube.names("Secret") if name.startswith("hand")]
     assert "hand.json" not in harness.kube.read("ConfigMap", "aurora-config")["data"]
-    assert harness.events("ValidatorLeft") == ["ValidatorLeft: hand has left the directory"]
+    (left,) = harness.events("ValidatorLeft")
+    assert "hand" in left
+    assert left == text_snapshot
 
 
 @pytest.mark.parametrize("forced", few_of([False, True]))
@@ -435,7 +454,9 @@ async def test_unsigned_status_is_ignored_from_a_pod_that_has_signed_before() ->
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
-async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key() -> None:
+async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(2)
     lost = harness.kube.read("Secret", "aurora-1-identity")["data"]
     harness.kube.remove("Secret", "aurora-1-identity")
@@ -449,7 +470,9 @@ async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_pri
     other = secret("", identity_pem=Ed25519Signer(b"1" * 32).pem())["data"]
     harness.kube.merge("Secret", "aurora-1-identity", {"data": other})
     await harness.settle()
-    assert "Secret aurora-1-identity: is of another identity" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "Secret aurora-1-identity" in text
+    assert text == text_snapshot
 
 
 @pytest.mark.parametrize("also", ["nothing", "what was signed", "and every status"])
@@ -510,7 +533,7 @@ async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_r
             await harness.once()
         assert harness.world["phase"] == "QuorumLost"
         for condition in ("Ready", "QuorumAvailable", "Moving"):
-            assert "nothing is lost" not in harness.message("World", "aurora", condition)
+            assert "InvalidKey" in harness.message("World", "aurora", condition), "it must refer to the lost keys"
         says = harness.message("Validator", "aurora-1", "Ready")
         assert "Secret aurora-1-g2" in says
         assert "generation 2" in says
@@ -679,7 +702,7 @@ async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cau
     assert harness.world["reconcile"]["lastReconcileTime"] == "1970-01-01T00:02:30Z"
 
 
-async def test_delayed_revocation_reports_its_cause() -> None:
+async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     keys = ("aurora-0", "aurora-governance")
     for name in keys:
@@ -690,7 +713,8 @@ async def test_delayed_revocation_reports_its_cause() -> None:
     for kind, name, about in (("MembershipKey", keys[1], "RevocationsConverged"), ("World", "aurora", "Degraded")):
         assert harness.condition(kind, name, about) == ("True" if kind == "World" else "False", "RevocationRefused")
     says = harness.message("MembershipKey", keys[1], "RevocationsConverged")
-    assert says.endswith("raise spec.generation of the governance key first")
+    assert "spec.generation" in says
+    assert says == text_snapshot
     assert len(harness.events("RevocationStalled")) == 1
     rotate(harness, keys[1], 2)
     await harness.settle()
@@ -804,7 +828,7 @@ async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) ->
     assert harness.world.get("revocations", []) == []
 
 
-async def test_replaced_genesis_config_map_is_reported_and_not_used() -> None:
+async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     other = (await running(4, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
     before = harness.world["genesisHash"]
@@ -814,5 +838,5 @@ async def test_replaced_genesis_config_map_is_reported_and_not_used() -> None:
     harness.kube.put({**own, "metadata": metadata, "binaryData": other["binaryData"]})
     await harness.settle()
     assert harness.world["genesisHash"] == before
-    assert "is another than the status remembers" in harness.message("World", "aurora", "Degraded")
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
     assert harness.nodes.submitted == []

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocation
@@ -80,25 +81,29 @@ async def running() -> Harness:
     return _BEGUN[0].copy()
 
 
-async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis() -> None:
+async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_snapshot: SnapshotAssertion) -> None:
     harness = declared()
     await harness.settle()
     assert harness.kube.names("Pod") == []
     for kind in ("Ready", "Initialized", "Degraded"):
         assert harness.condition("World", "aurora", kind)[1] == "SignaturesMissing", kind
     says = harness.message("World", "aurora", "Degraded")
-    assert "waits for signatures: 2 more of" in says
+    assert says == text_snapshot
     assert f"ada ({ADA.key_id})" in says
     assert "agentworld governance sign genesis.cbor" in says
     assert "patch configmap aurora-unsigned" in says
     # The first round signs the membership directory, and the second the genesis that contains it.
     sign(harness, ADA)
     await harness.settle()
-    assert "1 more of bob" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "bob" in text
+    assert text == text_snapshot
     assert "ada (" not in harness.message("World", "aurora", "Degraded").partition("Next")[0]
     sign(harness, BOB)
     await harness.settle()
-    assert "1 more of ada" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "ada" in text
+    assert text == text_snapshot
     sign(harness, EVE)
     await harness.settle()
     assert harness.world["phase"] == "Ready"
@@ -109,7 +114,8 @@ async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis() -> 
 async def test_suggested_patch_command_works_for_a_large_document(tmp_path: Path) -> None:
     harness = declared()
     await harness.settle()
-    _, _, command = harness.message("World", "aurora", "Degraded").partition("then put it back: ")
+    text = harness.message("World", "aurora", "Degraded")
+    command = text[text.index("printf ") :]
     (tmp_path / "genesis.cbor").write_bytes(document := bytes(300_000))
     patch = patched_by(command, tmp_path)
     assert base64.b64decode(patch["binaryData"]["genesis.cbor"]) == document
@@ -137,7 +143,7 @@ async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None
 
 
 @pytest.mark.slow
-async def test_revocation_waits_for_two_signatures() -> None:
+async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssertion) -> None:
     harness = await running()
     revoked = [{"keyId": EVE.key_id, "reason": "stolen"}]
     harness.kube.merge("MembershipKey", "eve", {"spec": {"revoked": revoked}})
@@ -150,7 +156,10 @@ async def test_revocation_waits_for_two_signatures() -> None:
     sign(harness, BOB)
     await harness.settle()
     assert all(EVE.key_id in node.revoked for node in harness.nodes.nodes.values())
-    assert "set generation to 2, and publicKey to that of a new key" in harness.message("MembershipKey", "eve", "Ready")
+    text = harness.message("MembershipKey", "eve", "Ready")
+    assert "publicKey" in text
+    assert "generation 2" in text
+    assert text == text_snapshot
     # The membership directory that lists the revocation is a separate draft, which the revoked key may not sign.
     (draft,) = waiting(harness).values()
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])

@@ -7,6 +7,7 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member
@@ -72,12 +73,15 @@ async def test_party_publishes_its_card_and_creates_no_genesis() -> None:
     assert harness.outcome.requeue_seconds is None
 
 
-async def test_card_waits_for_the_load_balancer_address() -> None:
+async def test_card_waits_for_the_load_balancer_address(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_card(join={"service": {"annotations": {"example.org/kind": "tcp"}}})
     service = harness.kube.read("Service", "aurora-0-p2p")
     assert (service["spec"]["type"], service["metadata"]["annotations"]["example.org/kind"]) == ("LoadBalancer", "tcp")
     assert "card" not in harness.world
-    assert "Service aurora-0-p2p; where there is none, set spec.join.addresses" in world_message(harness, "Ready")
+    text = world_message(harness, "Ready")
+    assert "Service aurora-0-p2p" in text
+    assert "spec.join.addresses" in text
+    assert text == text_snapshot
     harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
     await harness.settle()
     assert address_of(own_card(harness).members[0]) == "192.0.2.7:4001"
@@ -112,19 +116,19 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
-async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world() -> None:
+async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))
     harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
     await harness.settle()
-    assert "the genesis that is there is another one" in world_message(harness, "Initialized")
+    assert world_message(harness, "Initialized") == text_snapshot
     harness.apply("World", "aurora", worldId="aurora")
     await pin(harness, alone)
-    assert "belongs to one home" in world_message(harness, "Initialized")
+    assert world_message(harness, "Initialized") == text_snapshot
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
 
 
-async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned() -> None:
+async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_card()
     cards = [own_card(harness), *map(card, OTHERS)]
     genesis, bare = founded(*cards), unsigned_genesis(*cards)
@@ -134,17 +138,23 @@ async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned() -> 
     for draft in (bare, Draft(document=genesis)):
         hand_in(harness, draft)
         await harness.settle()
-        assert "genesis.cbor in ConfigMap aurora-unsigned does not count" in world_message(harness, "Initialized")
+        text = world_message(harness, "Initialized")
+        assert "genesis.cbor" in text
+        assert "ConfigMap aurora-unsigned" in text
+        assert text == text_snapshot
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis)})
     await harness.settle()
     assert (harness.world["phase"], waiting(harness)) == ("Ready", {})
 
 
 @pytest.mark.parametrize(
-    ("join", "says"),
-    [(None, "spec.join: is missing"), ({}, "genesisHash: is missing"), ({"genesisHash": "ab" * 32}, "another one")],
+    ("join", "field"),
+    [(None, "spec.join: "), ({}, "spec.join.genesisHash: "), ({"genesisHash": "ab" * 32}, "spec.join.genesisHash: ")],
+    ids=["no_join", "no_hash", "other_hash"],
 )
-async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(join: Any, says: str) -> None:
+async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
+    join: Any, field: str, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await founder()
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
@@ -152,7 +162,9 @@ async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(join: Any, 
     adopt = {"annotations": {"agentworld.dev/adopt": uid}}
     harness.apply("World", "aurora", adopt, worldId="commons", **({} if join is None else {"join": join}))
     await harness.settle()
-    assert says in world_message(harness, "Degraded")
+    text = world_message(harness, "Degraded")
+    assert field in text
+    assert text == text_snapshot
     assert harness.kube.names("Pod") == []
 
 
@@ -171,7 +183,7 @@ async def test_card_keys_survive_the_deletion_of_the_world() -> None:
 # A running party
 
 
-async def test_status_reports_all_parties_and_the_local_validators() -> None:
+async def test_status_reports_all_parties_and_the_local_validators(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
     assert (harness.world["validators"], harness.world["phase"]) == (counts, "Ready")
@@ -186,7 +198,9 @@ async def test_status_reports_all_parties_and_the_local_validators() -> None:
     harness.nodes.away = ["bob-0", "eve-0"]
     await harness.settle()
     assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("QuorumLost", "2/4")
-    assert "away: bob-0, eve-0" in harness.events("QuorumLost")[0]
+    text = harness.events("QuorumLost")[0]
+    assert "bob-0, eve-0" in text
+    assert text == text_snapshot
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
@@ -248,7 +262,9 @@ async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
     assert len(harness.events("KeyRotated")) == 1
 
 
-async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command() -> None:
+async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await founder()
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
@@ -258,7 +274,9 @@ async def test_membership_change_waits_for_a_manual_signature_and_shows_the_comm
     pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
     hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
     await harness.settle()
-    assert harness.events("ValidatorLeft") == ["ValidatorLeft: eve-0, of another party, has left the directory"]
+    (left,) = harness.events("ValidatorLeft")
+    assert "eve-0" in left
+    assert left == text_snapshot
     assert ("eve.example:4100" in addresses(harness), waiting(harness)) == (False, {})
 
 
@@ -275,13 +293,15 @@ async def test_new_party_votes_once_its_card_is_admitted() -> None:
 
 
 @pytest.mark.slow
-async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures() -> None:
+async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await founder(2, (*OTHERS, "zoe"))
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
-    assert "waits for signatures: 2 more of" in world_message(harness, "Progressing")
+    assert world_message(harness, "Progressing") == text_snapshot
     assert ("aurora-1" in harness.kube.names("Pod"), "aurora-1-p2p" in harness.kube.names("Service")) == (True, True)
     harness.nodes.cosign("ada", "bob")
     await harness.settle()
@@ -289,11 +309,11 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
     assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
 
 
-async def test_sequencer_transfer_is_refused_in_a_shared_world() -> None:
+async def test_sequencer_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     await harness.settle()
-    assert "a shared world has no writer" in harness.events("TransferRefused")[0]
+    assert harness.events("TransferRefused")[0] == text_snapshot
 
 
 # Drains and rollouts
@@ -318,7 +338,9 @@ async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party()
 
 
 @pytest.mark.slow
-async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable() -> None:
+async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await founder()
     # The turn of the second of four parties.
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
@@ -326,10 +348,13 @@ async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_r
     harness.apply("World", "aurora", image={"tag": "2"})
     while harness.now_ms < turn_ms + 60_000:
         await harness.once()
-    assert "the quorum needs aurora-0 while others are away: eve-0" in world_message(harness, "Progressing")
+    text = world_message(harness, "Progressing")
+    assert "aurora-0" in text
+    assert "eve-0" in text
+    assert text == text_snapshot
     harness.nodes.away = []
     await harness.settle()
-    assert "parties take turns" in world_message(harness, "Progressing")
+    assert world_message(harness, "Progressing") == text_snapshot
     assert harness.nodes.restarts.count("aurora-0") == 1
     harness.now_ms += int(1000 * harness.outcome.requeue_seconds) - 5_000
     await harness.settle()
@@ -340,7 +365,9 @@ async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_r
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_party_is_restored_with_only_its_own_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_party_is_restored_with_only_its_own_keys(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     before = await founder(backup=buckets.BACKUP)
     genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)
     others = [Ed25519Signer(bytes([one.seed[0] + 10]) * 32) for one in GOVERNANCE.values()]
@@ -352,7 +379,9 @@ async def test_party_is_restored_with_only_its_own_keys(monkeypatch: pytest.Monk
         buckets.put_secret(harness, name, entries)
     join = {"genesisHash": genesis_hash(genesis), "addresses": [ADDRESS]}
     harness.apply("World", "aurora", worldId="commons", join=join, storage={"objectStore": buckets.OLD}, restore={})
-    assert "the governance key of a party aurora is not there" in await buckets.refusal(harness)
+    text = await buckets.refusal(harness)
+    assert "aurora" in text
+    assert text == text_snapshot
     harness.apply("World", "aurora", restore={"identityRef": buckets.IDENTITY})
     harness.nodes.height = 6
     await harness.settle()

@@ -8,6 +8,7 @@ from typing import Any
 import kopf
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_operator import app
@@ -172,7 +173,9 @@ async def test_events_of_unwatched_namespaces_are_ignored() -> None:
     assert driver.queue.depth() == 0
 
 
-async def test_probes_and_metrics_reflect_the_controller_state(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_probes_and_metrics_reflect_the_controller_state(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     driver = controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
     driver.watch_events = 12345678
@@ -182,14 +185,15 @@ async def test_probes_and_metrics_reflect_the_controller_state(monkeypatch: pyte
     async with TestClient(TestServer(build_app(driver, requests))) as http:
         assert (await http.get("/livez")).status == 200
         answer = await http.get("/readyz")
-        assert (answer.status, "listed" in await answer.text()) == (503, True)
+        assert answer.status == 503
+        assert await answer.text() == text_snapshot
         await driver.relist()
         assert (await http.get("/readyz")).status == 200
         driver.scopes[None].watches.deaf = ("World",)
         text = await (await http.get("/metrics")).text()
         monkeypatch.setattr(driver.queue, "stalled", lambda: 181)
         answer = await http.get("/livez")
-        assert (answer.status, "no reconcile has ended" in await answer.text()) == (503, True)
+        assert (answer.status, "181 s" in await answer.text()) == (503, True)
     types, values = scraped(text)
     gauges = (
         "worlds",
@@ -260,8 +264,8 @@ class FakeApi:
     ("errors", "code", "says"),
     [
         ({}, 0, "ok"),
-        ({"World": KubernetesError("x", status=404)}, 1, "custom resource definitions"),
-        ({"Validator": KubernetesError("forbidden", status=403)}, 1, "rbac"),
+        ({"World": KubernetesError("x", status=404)}, 1, "crds.enabled"),
+        ({"Validator": KubernetesError("forbidden", status=403)}, 1, "rbac.create"),
     ],
 )
 def test_check_command_reports_missing_crds_and_permissions(

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import AlertsState, ReplayState
 from agentworld_client.util.clock import timestamp
@@ -111,14 +114,15 @@ async def test_operator_does_not_replay_while_the_node_holds_the_lease() -> None
     assert [command.term for command in harness.nodes.commands] == [6]
 
 
-async def test_command_from_a_stale_coordinator_is_rejected() -> None:
+async def test_command_from_a_stale_coordinator_is_rejected(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_letters(5, maxPerRun=2, interval="1s")
     await harness.once()
     late = harness.nodes.commands[0]
     await harness.once()
     assert harness.nodes.commands[-1].term == 2
-    with pytest.raises(Exception, match="a coordinator of term 2 has taken over"):
+    with pytest.raises(Exception, match="term 2") as caught:
         await harness.nodes.command_alerts(f"{harness.nodes.nodes['aurora-1'].address}:8080", late)
+    assert str(caught.value) == text_snapshot
     assert harness.nodes.alerts["aurora-1"].dead == 1
 
 
@@ -144,7 +148,7 @@ async def test_deleted_replay_lease_continues_with_a_higher_term() -> None:
     assert [command.term for command in harness.nodes.commands] == [8]
 
 
-async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed() -> None:
+async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_letters(5, suspend=True)
     await harness.settle()
     assert harness.nodes.commands == []
@@ -152,8 +156,9 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed() -
     await harness.settle()
     assert REPLAY_NOW not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
     assert [command.term for command in harness.nodes.commands] == [0]
-    told = "DeadLettersReplayed: dead letters that are sent again, as the World asked: 5 of aurora-1"
-    assert harness.events("DeadLettersReplayed") == [told]
+    (event,) = harness.events("DeadLettersReplayed")
+    assert re.search(r"\b5 \w+ aurora-1$", event)
+    assert event == text_snapshot
 
 
 async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:

@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
@@ -129,7 +130,7 @@ async def test_old_backup_under_a_newer_name_is_not_preferred(buckets: Buckets) 
 
 
 async def test_revocations_without_a_governance_signature_are_ignored_and_logged(
-    buckets: Buckets, caplog: pytest.LogCaptureFixture
+    buckets: Buckets, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
 ) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
@@ -141,8 +142,8 @@ async def test_revocations_without_a_governance_signature_are_ignored_and_logged
         buckets.at("old").put(f"{genesis_hash}/revocations/{key_id}", encode(signed))
     await assert_restored_unchanged(harness, genesis)
     assert decrypted_backup(harness).key_ids == kept.key_ids, "none was destroyed"
-    assert "revocations that governance has not signed are ignored, of the keys" in caplog.text
-    assert kept.keys["aurora-0"].ring.active_key_id in caplog.text
+    (warning,) = {text for text in caplog.messages if kept.keys["aurora-0"].ring.active_key_id in text}
+    assert warning == text_snapshot
 
 
 async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> None:
@@ -165,7 +166,9 @@ async def test_unsigned_directory_in_the_bucket_is_ignored(buckets: Buckets) -> 
     await assert_restored_unchanged(harness, genesis)
 
 
-async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(buckets: Buckets) -> None:
+async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(
+    buckets: Buckets, text_snapshot: SnapshotAssertion
+) -> None:
     before, harness, _, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     store = buckets.at("old")
@@ -174,7 +177,10 @@ async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(bu
     _, certificate = page[-2].split()
     store.put(f"{genesis_hash}/blocks/000000000001", "\n".join([*page[:-1], f"{block_id} {certificate}", ""]).encode())
     apply(harness, identityRef=IDENTITY)
-    assert "certificate.height: height 6" in await refusal(harness)
+    text = await refusal(harness)
+    assert "certificate.height" in text
+    assert "6" in text
+    assert text == text_snapshot
 
 
 # Unsigned key backups, as earlier releases wrote them
@@ -245,7 +251,9 @@ async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) ->
     assert found.restore_point.ignored == ()
 
 
-async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(buckets: Buckets) -> None:
+async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(
+    buckets: Buckets, text_snapshot: SnapshotAssertion
+) -> None:
     before, _, kept, genesis = await lost_world()
     genesis_hash = await fill_with_unsigned_backup(
         buckets, before, manifests=[manifest("Validator", "heavy", weight=900)]
@@ -259,16 +267,20 @@ async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed
     assert made is not None
     assert made.key_ids == kept.key_ids
     assert made.keys[GOVERNANCE].ring.active_key_id == genesis.directory.governance[0].key_id
-    assert "no copy of the keys there is signed" in found.restore_point.ignored[0]
+    assert found.restore_point.ignored[0] == text_snapshot
 
 
 @pytest.mark.slow
-async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(buckets: Buckets) -> None:
+async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(
+    buckets: Buckets, text_snapshot: SnapshotAssertion
+) -> None:
     before, harness, _, genesis = await lost_world()
     other = await running(4, backup=BACKUP, storage={"snapshotInterval": 7})
     theirs = buckets.fill("old", other, ("", 6))
     apply(harness, identityRef=IDENTITY, genesisHash=content_id(encode(genesis)))
-    assert "spec.restore.from: there is no such world in the bucket" in await refusal(harness)
+    text = await refusal(harness)
+    assert "spec.restore.from" in text
+    assert text == text_snapshot
     buckets.fill("old", before, ("", 6))
     await harness.settle()
     assert harness.world["genesisHash"] == content_id(encode(genesis))
@@ -279,4 +291,6 @@ async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_has
     apply(careless, identityRef=IDENTITY)
     await careless.once()
     (says,) = careless.events("FormerWorldAdopted")
-    assert f"Its genesis is {theirs}: compare that with the one that you know" in says
+    assert f"{theirs}" in says
+    assert "spec.restore.genesisHash" in says
+    assert says == text_snapshot

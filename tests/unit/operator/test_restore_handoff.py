@@ -6,6 +6,7 @@ import dataclasses
 import json
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_core.manifests.fields import read_spec
@@ -78,12 +79,14 @@ async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
     assert "objectStore" not in told
 
 
-async def test_restore_without_a_bucket_reports_the_missing_field() -> None:
+async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot: SnapshotAssertion) -> None:
     harness, _ = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4})
     await harness.once()
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
-    assert "names no bucket in spec.storage.objectStore" in harness.message("World", "aurora", "Ready")
+    text = harness.message("World", "aurora", "Ready")
+    assert "spec.storage.objectStore" in text
+    assert text == text_snapshot
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
 
 
@@ -105,14 +108,18 @@ async def test_restore_completes_after_a_crash_at_any_write(*, before: bool) -> 
         assert "aurora-restored" not in harness.kube.names("Secret")
 
 
-async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started() -> None:
+async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     _, found = await restored()
     harness = await running(4)
     secret = found.manifest("aurora")
     harness.kube.put({**secret, "metadata": {**secret["metadata"], "namespace": "default"}})
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "FormerWorld")
-    assert "had begun anew" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "agentworld restore --manifests" in text
+    assert text == text_snapshot
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
@@ -139,7 +146,8 @@ async def test_membership_is_not_reconciled_until_the_nodes_have_restored_the_bl
     for _ in range(12):
         await harness.once()
         harness.nodes.height += 30
-        assert "which nodes trust" not in harness.message("World", "aurora", "Degraded")
+        assert harness.condition("World", "aurora", "Degraded")[1] != "InvalidKey"
+        assert "InvalidKey" not in harness.message("World", "aurora", "Degraded")
     harness.restart()
     await harness.once()
     assert harness.nodes.submitted == [], "the world has had the next epochs already"

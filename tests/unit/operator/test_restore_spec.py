@@ -8,6 +8,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
@@ -55,13 +56,16 @@ async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
 
 
 async def test_restore_times_out_if_the_bucket_does_not_respond(
-    buckets: Buckets, monkeypatch: pytest.MonkeyPatch
+    buckets: Buckets, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     _, harness, _, _ = await lost_world()
     monkeypatch.setattr(bucket, "RESTORE_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
     apply(harness, identityRef=IDENTITY)
-    assert "spec.storage.objectStore: has not given the copy within 0.1 s" in await refusal(harness)
+    text = await refusal(harness)
+    assert "spec.storage.objectStore" in text
+    assert "0.1 s" in text
+    assert text == text_snapshot
 
 
 async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> None:
@@ -106,13 +110,16 @@ async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(bucket
 
 
 @pytest.mark.parametrize("last", [7, 9])
-async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(buckets: Buckets, last: int) -> None:
+async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
+    buckets: Buckets, last: int, text_snapshot: SnapshotAssertion
+) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5), ("other", last))
     apply(harness, NEW, identityRef=IDENTITY, height=8, **{"from": OLD})
-    says = "spec.storage.objectStore: the bucket has other blocks of this world"
-    assert says in await refusal(harness)
+    text = await refusal(harness)
+    assert "spec.storage.objectStore" in text
+    assert text == text_snapshot
 
 
 async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets: Buckets) -> None:
@@ -125,53 +132,64 @@ async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_buc
 
 
 @pytest.mark.parametrize(
-    ("store", "restore", "says"),
+    ("store", "restore", "field"),
     [
-        (OLD, {"height": 6}, "spec.storage.objectStore: the bucket also has the blocks after 6"),
-        (OLD, {"height": 6, "from": OLD}, "name that bucket in spec.restore.from, and here one with another prefix"),
-        (NEW, {"height": 10, "from": OLD}, "spec.restore.height: the newest block there is 9 (got '10')"),
-        (NEW, {}, "spec.restore.from: there is no such world in the bucket; correct the bucket, its prefix or"),
-        (None, {}, "spec.restore.from: is missing, as is spec.storage.objectStore; name the bucket"),
-        (OLD, {"identityRef": None}, "spec.restore.identityRef: the keys of aurora-0, aurora-1, aurora-2, aurora-3"),
-        (
-            OLD,
-            {"identityRef": {"name": "gone"}},
-            "spec.restore.identityRef: there is no Secret gone; make it, with the",
-        ),
-        (OLD, {"identityRef": {"name": "s3"}}, "spec.restore.identityRef: has no entry key.txt"),
-        (OLD, {"identityRef": {"name": "other"}}, "spec.restore.identityRef: does not open the keys of this world"),
-        (OLD, {"genesisHash": "ab" * 32}, "spec.restore.from: there is no such world in the bucket"),
+        pytest.param(OLD, {"height": 6}, "spec.storage.objectStore", id="later_blocks"),
+        pytest.param(OLD, {"height": 6, "from": OLD}, "spec.storage.objectStore", id="same_source_and_target"),
+        pytest.param(NEW, {"height": 10, "from": OLD}, "spec.restore.height", id="height_too_large"),
+        pytest.param(NEW, {}, "spec.restore.from", id="empty_bucket"),
+        pytest.param(None, {}, "spec.restore.from", id="no_bucket"),
+        pytest.param(OLD, {"identityRef": None}, "spec.restore.identityRef", id="no_identity"),
+        pytest.param(OLD, {"identityRef": {"name": "gone"}}, "spec.restore.identityRef", id="missing_secret"),
+        pytest.param(OLD, {"identityRef": {"name": "s3"}}, "spec.restore.identityRef", id="missing_entry"),
+        pytest.param(OLD, {"identityRef": {"name": "other"}}, "spec.restore.identityRef", id="wrong_identity"),
+        pytest.param(OLD, {"genesisHash": "ab" * 32}, "spec.restore.from", id="other_genesis"),
     ],
 )
 async def test_impossible_restore_is_refused_with_an_explanation(
-    buckets: Buckets, store: dict[str, Any] | None, restore: dict[str, Any], says: str
+    buckets: Buckets,
+    store: dict[str, Any] | None,
+    restore: dict[str, Any],
+    field: str,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     put_secret(harness, "other", {"key.txt": str(type(PERSON).generate())})
     apply(harness, store, **{"identityRef": IDENTITY, **restore})
-    assert says in await refusal(harness)
+    text = await refusal(harness)
+    assert f"{field}: " in text
+    assert text == text_snapshot
 
 
-async def test_restore_proceeds_once_the_bucket_secret_exists(buckets: Buckets) -> None:
+async def test_restore_proceeds_once_the_bucket_secret_exists(
+    buckets: Buckets, text_snapshot: SnapshotAssertion
+) -> None:
     before, harness, _, genesis = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.kube.remove("Secret", "s3")
     apply(harness, identityRef=IDENTITY)
-    assert "spec.storage.objectStore.secretRef: there is no Secret s3" in await refusal(harness)
+    text = await refusal(harness)
+    assert "spec.storage.objectStore.secretRef" in text
+    assert "s3" in text
+    assert text == text_snapshot
     put_secret(harness, "s3", SECRETS["s3"])
     await harness.settle()
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
 
 
-async def test_restore_is_refused_if_other_keys_were_already_generated(buckets: Buckets) -> None:
+async def test_restore_is_refused_if_other_keys_were_already_generated(
+    buckets: Buckets, text_snapshot: SnapshotAssertion
+) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.apply("World", "aurora", validators={"replicas": 4}, genesis={"modules": [MISSING]})
     await harness.once()
     assert "aurora-0-g1" in harness.kube.names("Secret")
     apply(harness, identityRef=IDENTITY)
-    assert "there are other keys in aurora-0-g1" in await refusal(harness)
+    text = await refusal(harness)
+    assert "aurora-0-g1" in text
+    assert text == text_snapshot
 
 
 PRIVATE = generate()

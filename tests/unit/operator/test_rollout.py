@@ -4,6 +4,7 @@ import random
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.ids import peer_id_of
@@ -112,14 +113,16 @@ async def test_user_provided_identity_replaces_only_that_validator() -> None:
 
 
 @pytest.mark.slow
-async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator() -> None:
+async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, watch.fewest) == ([], 4)
     assert progress(harness) == ("True", "Rolling")
-    assert "aurora-gateway (ImagePullFailed, see Degraded)" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-gateway (ImagePullFailed" in text
+    assert text == text_snapshot
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
     harness.apply("World", "aurora", image={"tag": "3"})
     await watch.settle()
@@ -217,7 +220,7 @@ async def test_rollout_completes_after_a_crash_at_any_write(before: bool) -> Non
         number += 2
 
 
-async def test_only_validator_is_not_replaced_while_its_claim_is_terminating() -> None:
+async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     protected = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", protected)
@@ -225,23 +228,27 @@ async def test_only_validator_is_not_replaced_while_its_claim_is_terminating() -
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == []
-    assert "its volume aurora-0 is deleted once the pod ends" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-0" in text
+    assert text == text_snapshot
 
 
-async def test_only_validator_is_not_replaced_if_its_claim_is_gone() -> None:
+async def test_only_validator_is_not_replaced_if_its_claim_is_gone(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     assert (await RolloutRecorder(harness).settle(passes=8)).replaced == []
-    assert "would lose blocks" in harness.message("World", "aurora", "Progressing")
+    assert harness.message("World", "aurora", "Progressing") == text_snapshot
 
 
-async def test_no_validator_is_replaced_if_the_canary_is_rejected() -> None:
+async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     assert (await RolloutRecorder(harness).settle(passes=8)).fewest == 4
-    assert "a pod with the change is refused" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-0.canary" in text
+    assert text == text_snapshot
 
 
 async def test_requested_restart_replaces_each_pod_once() -> None:
@@ -257,13 +264,14 @@ async def test_requested_restart_replaces_each_pod_once() -> None:
     ("strategy", "says", "free"),
     [
         ({"pause": True}, "pause", {"pause": False}),
-        ({"type": "OnDelete"}, "delete its pod", {"type": "RollingUpdate"}),
+        ({"type": "OnDelete"}, "OnDelete", {"type": "RollingUpdate"}),
         # The harness's clock starts at midnight.
-        ({"window": {"start": "22:00", "end": "23:00"}}, "from 22:00 UTC", {"window": None}),
+        ({"window": {"start": "22:00", "end": "23:00"}}, "22:00", {"window": None}),
     ],
+    ids=["pause", "on_delete", "window"],
 )
 async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
-    strategy: dict[str, Any], says: str, free: dict[str, Any]
+    strategy: dict[str, Any], says: str, free: dict[str, Any], text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(4)
     harness.apply("World", "aurora", image={"tag": "2"}, updateStrategy=strategy)
@@ -272,6 +280,7 @@ async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
     said = harness.message("World", "aurora", "Progressing")
     assert "aurora-0, aurora-1, aurora-2, aurora-3" in said
     assert says in said
+    assert said == text_snapshot
     assert (gateway(harness), "aurora-gateway" in said) == (
         ("node:2", False) if "type" in strategy else ("node:1", True)
     )
@@ -368,7 +377,7 @@ async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> 
 @pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "waits"), [(4, True), (7, False)])
 async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_all_others(
-    *, replicas: int, waits: bool
+    *, replicas: int, waits: bool, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(replicas)
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
@@ -378,7 +387,10 @@ async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_a
     assert (not watch.replaced) is waits
     if waits:
         assert progress(harness) == ("True", "Rolling")
-        assert "spec.suspend stops aurora-3" in harness.message("World", "aurora", "Progressing")
+        text = harness.message("World", "aurora", "Progressing")
+        assert "spec.suspend" in text
+        assert "aurora-3" in text
+        assert text == text_snapshot
         harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": False}})
         await watch.settle()
         assert sorted(watch.replaced) == NAMES
@@ -397,13 +409,18 @@ async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot() -> N
 
 
 @pytest.mark.slow
-async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other() -> None:
+async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(4)
     harness.nodes.disconnected_pairs = [{"aurora-1", "aurora-2"}]
     harness.apply("World", "aurora", validators={"template": {"podAnnotations": {"edited": "yes"}}})
     watch = await RolloutRecorder(harness).settle(passes=30)
     assert watch.replaced == ["aurora-1", "aurora-2"]
-    assert "aurora-1 has yet to meet aurora-2" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-1" in text
+    assert "aurora-2" in text
+    assert text == text_snapshot
     harness.nodes.disconnected_pairs = []
     await watch.settle()
     assert sorted(watch.replaced) == NAMES
@@ -417,7 +434,7 @@ def cordon(harness: Harness, *names: str) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int) -> None:
+async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, text_snapshot: SnapshotAssertion) -> None:
     harness = await running(replicas)
     cordon(harness, "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -425,7 +442,8 @@ async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int) ->
     assert (watch.replaced, "aurora-0" in harness.kube.names("Pod")) == (NAMES[1:replicas], True)
     assert progress(harness) == ("True", "Rolling")
     said = harness.message("World", "aurora", "Progressing")
-    assert "aurora-0 goes on as it is" in said
+    assert "aurora-0" in said
+    assert said == text_snapshot
     assert "didn't match PersistentVolume's node affinity" in said
     harness.nodes.lost_machines.clear()
     await watch.settle()
@@ -435,13 +453,17 @@ async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_bad_image_replaces_no_validator_even_without_a_gateway(replicas: int) -> None:
+async def test_bad_image_replaces_no_validator_even_without_a_gateway(
+    replicas: int, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
-    assert "its image node:2 cannot be pulled" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "node:2" in text
+    assert text == text_snapshot
     # Correct the image together with another edit.
     harness.apply("World", "aurora", image={"tag": "3"}, mempool={"maxActions": 5000})
     await watch.settle()
@@ -450,7 +472,9 @@ async def test_bad_image_replaces_no_validator_even_without_a_gateway(replicas: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(replicas: int) -> None:
+async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(
+    replicas: int, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
@@ -460,7 +484,8 @@ async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_
     held = [name for name in NAMES[:replicas] if name in harness.nodes.nodes]
     assert len(held) == (1 if replicas == 1 else 3)
     said = harness.message("World", "aurora", "Progressing")
-    assert ("room for one pod more than the World has" in said) is (replicas == 1)
+    assert ("exceeded quota" in said) is (replicas == 1)
+    assert said == text_snapshot
     harness.kube.forbidden = []
     harness.apply("World", "aurora", image={"tag": "3"})
     await watch.settle()
@@ -468,13 +493,15 @@ async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_
 
 
 @pytest.mark.slow
-async def test_rollout_waits_for_validators_that_the_same_edit_adds() -> None:
+async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
     watch = await RolloutRecorder(harness).settle(passes=12)
     assert [name for name in watch.replaced if name != "aurora-3"] == []
-    assert "aurora-3 has yet to catch up and get its vote" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-3" in text
+    assert text == text_snapshot
     harness.nodes.slow_sync = []
     await watch.settle()
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
@@ -504,7 +531,9 @@ async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> N
 
 
 @pytest.mark.parametrize("gateways", [1, 2])
-async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(gateways: int) -> None:
+async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(
+    gateways: int, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(1, gateway={"replicas": gateways})
     says = 'pods "aurora-gateway-9" is forbidden: exceeded quota: tight'
     refused = {"type": "ReplicaFailure", "status": "True", "message": says}
@@ -513,7 +542,7 @@ async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(ga
     await reconcile_world(harness.context, "default", "aurora")
     strategy = harness.kube.read("Deployment", "aurora-gateway")["spec"]["strategy"]["rollingUpdate"]
     assert strategy == {"maxSurge": 2 - gateways, "maxUnavailable": gateways - 1}
-    assert "room for one pod more than the World has" in harness.message("World", "aurora", "Degraded")
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.rollout import RolloutTurns
 from tests.unit.operator.harness import Harness, running
@@ -90,10 +91,13 @@ def test_one_namespace_cannot_block_all_slots_but_three_can() -> None:
     assert not turns.take("d/0", now_ms=30 * MINUTE_MS)
 
 
-async def test_a_waiting_world_names_the_stuck_rollouts() -> None:
+async def test_a_waiting_world_names_the_stuck_rollouts(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     upgrade(harness, "node:2")
     get_stuck(harness.context.turns, ["a/pond", "b/lake", "c/sea"], until_ms=harness.now_ms)
     await harness.once()
     assert harness.condition("World", "aurora", "Progressing") == ("False", "RolloutPending")
-    assert "The rollouts of a/pond, b/lake, c/sea are stuck" in harness.message("World", "aurora", "Progressing")
+    text = harness.message("World", "aurora", "Progressing")
+    assert "a/pond, b/lake, c/sea" in text
+    assert "node.image" in text
+    assert text == text_snapshot

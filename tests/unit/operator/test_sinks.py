@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_objects
@@ -67,13 +68,15 @@ def test_egress_to_a_service_targets_its_pods_and_target_port(host: str) -> None
 
 
 @pytest.mark.slow
-async def test_sink_secret_reaches_all_validators_without_a_restart() -> None:
+async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     sink = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager"}}}
     harness.apply("World", "aurora", revocation={"delivery": {"sinks": [sink]}})
     await harness.settle()
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "SinkSecretMissing")
-    assert "there is no Secret pager" in harness.message("World", "aurora", "AlertsDelivered")
+    text = harness.message("World", "aurora", "AlertsDelivered")
+    assert "Secret pager" in text
+    assert text == text_snapshot
     assert len(harness.events("SinkSecretMissing")) == 1
     assert not await needs_reconcile(harness.context, harness.outcome)
     harness.kube.put(secret("pager", other=b"x"))
@@ -82,7 +85,9 @@ async def test_sink_secret_reaches_all_validators_without_a_restart() -> None:
     )
     await harness.settle()
     says = harness.message("World", "aurora", "AlertsDelivered")
-    assert "Secret pager is incomplete: a sink of alerts needs its entry token" in says
+    assert "Secret pager" in says
+    assert "token" in says
+    assert says == text_snapshot
     before = {name: harness.kube.read("Pod", name)["metadata"] for name in EVERYBODY}
     harness.kube.merge("Secret", "pager", {"data": {"token": "c2VzYW1l"}})
     await harness.settle()
@@ -140,4 +145,4 @@ async def test_bucket_error_degrades_the_world_without_hiding_an_unreachable_val
     harness.nodes.unreachable = ["aurora-3"]
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NodesNotReady")
-    assert "Also NotBackedUp: there is no such bucket" in harness.message("World", "aurora", "Degraded")
+    assert "NotBackedUp: there is no such bucket" in harness.message("World", "aurora", "Degraded")

@@ -1,6 +1,7 @@
 """Tests that a validator that is still loading its data directory is reported with its progress, not as unreachable."""
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.startup import Startup
 from agentworld_operator.reconcile.world import needs_reconcile, reconcile_world
@@ -19,14 +20,21 @@ def answer_as_starting(harness: Harness, startups: dict[str, Startup], monkeypat
     monkeypatch.setattr(harness.nodes, "_at", find_started_node)
 
 
-async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_conditions_show_the_progress_of_a_rebuild(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(4)
     startups = {"aurora-1": Startup("rebuilding, 43%")}
     answer_as_starting(harness, startups, monkeypatch)
     await harness.settle()
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Starting")
-    assert harness.message("Validator", "aurora-1", "Ready") == "its node is starting: rebuilding, 40%"
-    assert "aurora-1 (starting: rebuilding, 40%)" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("Validator", "aurora-1", "Ready")
+    assert "rebuilding, 40%" in text
+    assert text == text_snapshot
+    text = harness.message("World", "aurora", "Degraded")
+    assert "aurora-1" in text
+    assert "rebuilding, 40%" in text
+    assert text == text_snapshot
 
     outcome = await reconcile_world(harness.context, "default", "aurora")
     startups["aurora-1"] = Startup("rebuilding, 49%")
@@ -40,7 +48,9 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
 
 
-async def test_progress_extends_the_deadline_of_a_start(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_progress_extends_the_deadline_of_a_start(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     startups: dict[str, Startup] = {}
     harness = await running(1)
     harness.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": 2}}})
@@ -53,4 +63,7 @@ async def test_progress_extends_the_deadline_of_a_start(monkeypatch: pytest.Monk
     harness.now_ms += 2_000
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ProgressDeadlineExceeded")
-    assert "aurora-1: starting: migrating, 30%" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "aurora-1" in text
+    assert "migrating, 30%" in text
+    assert text == text_snapshot

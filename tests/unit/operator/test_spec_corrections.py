@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from tests.unit.operator.harness import Harness, running
 
@@ -92,7 +93,7 @@ async def test_degraded_reports_several_blockers_together() -> None:
     for _ in range(4):
         await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
-    assert "Also ObjectsRefused: " in harness.message("World", "aurora", "Degraded")
+    assert "ObjectsRefused: " in harness.message("World", "aurora", "Degraded")
 
 
 def peer_ports(harness: Harness) -> dict[str, list[int]]:
@@ -149,10 +150,12 @@ async def test_world_moves_to_another_storage_class_by_replacing_its_validators(
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-async def test_terminating_pod_is_reported_with_its_machine() -> None:
+async def test_terminating_pod_is_reported_with_its_machine(text_snapshot: SnapshotAssertion) -> None:
     harness = await running()
     pod = harness.kube.objects["Pod", "default", "aurora-1"]
     pod["spec"]["nodeName"] = "node2"
     pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     await harness.once()
-    assert "its pod ends on node2" in harness.message("Validator", "aurora-1", "Ready")
+    text = harness.message("Validator", "aurora-1", "Ready")
+    assert "node2" in text
+    assert text == text_snapshot

@@ -1,10 +1,11 @@
 """Tests of the building blocks of a status: conditions, merge patches, timestamps, pod states and node polls."""
 
 import re
-from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import timestamp
@@ -16,6 +17,7 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import read_pod_state, stranded_since_ms
 from agentworld_operator.reconcile.poll import fingerprint, select_authentic
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
+from reference import conditions as conditions_page
 
 READY = Condition(type="Ready", status="True", reason="AsExpected", message="fine")
 
@@ -66,13 +68,20 @@ def test_long_lists_are_truncated_in_messages() -> None:
     assert listing(list("abcdefg"), limit=3) == "a, b, c and 4 more"
 
 
-def test_docs_list_exactly_the_defined_conditions_and_reasons() -> None:
-    page = (Path(__file__).parents[3] / "docs/operations/monitoring.md").read_text().partition("\n## Metrics\n")[0]
-    explained = set(re.findall(r"^\| (?:`[A-Z]\w+` \| )?`([A-Z]\w+)` \|", page, re.MULTILINE))
+def test_conditions_page_has_a_row_for_every_condition_type_and_reason() -> None:
+    rows = set(re.findall(r"^\| `(\w+)` \|", conditions_page.page(), re.MULTILINE))
     constants = [*vars(conditions).items(), *vars(progress).items()]
     words = {value for name, value in constants if name.isupper() and isinstance(value, str)}
+    assert rows >= words - {conditions.TRUE, conditions.FALSE, conditions.UNKNOWN}
 
-    assert explained == words - {conditions.TRUE, conditions.FALSE, conditions.UNKNOWN}
+
+@pytest.mark.parametrize("module", [conditions, progress], ids=["conditions", "progress"])
+def test_conditions_page_rejects_a_constant_without_a_description(
+    module: ModuleType, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "NEW_REASON", "NewReason", raising=False)
+    with pytest.raises(SystemExit, match="NEW_REASON"):
+        conditions_page.page()
 
 
 def test_consensus_progress_changes_the_fingerprint_only_when_stalled() -> None:
@@ -113,12 +122,14 @@ def test_crashing_and_unschedulable_pods_are_reported_with_details() -> None:
     assert (facts.reason, "0/1 nodes" in facts.message) == ("Unschedulable", True)
 
 
-def test_crash_message_includes_the_nodes_error_but_not_its_log() -> None:
+def test_crash_message_includes_the_nodes_error_but_not_its_log(text_snapshot: SnapshotAssertion) -> None:
     logged, error = "2026-01-01 00:00:00.000+00:00 INFO    it begins\n", "error (newer_format) /data: use a newer one\n"
-    for message, says in ((logged + error, f"(exit code 1): {error.strip()}. See"), (logged, "(exit code 1). See")):
+    for message in (logged + error, logged):
         ended = {"terminated": {"exitCode": 1, "message": message}}
         crash = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended}
-        assert says in read_pod_state("p", pod(containerStatuses=[crash])).message
+        text = read_pod_state("p", pod(containerStatuses=[crash])).message
+        assert ("exit code 1" in text, error.strip() in text, "it begins" in text) == (True, error in message, False)
+        assert text == text_snapshot
 
 
 KILLED = {"reason": "OOMKilled", "exitCode": 137}
@@ -126,7 +137,9 @@ REFUSED = {"reason": "StartError", "exitCode": 128, "message": "container init w
 
 
 @pytest.mark.parametrize("ended", [KILLED, REFUSED])
-def test_out_of_memory_message_is_stable_across_restarts(ended: dict[str, Any]) -> None:
+def test_out_of_memory_message_is_stable_across_restarts(
+    ended: dict[str, Any], text_snapshot: SnapshotAssertion
+) -> None:
     times = {"startedAt": "2026-01-01T00:00:00Z", "finishedAt": "2026-01-01T00:00:09Z"}
     last = {"name": "node", "started": False, "restartCount": 2, "lastState": {"terminated": {**ended, **times}}}
     waiting = [
@@ -135,8 +148,10 @@ def test_out_of_memory_message_is_stable_across_restarts(ended: dict[str, Any]) 
     ]
     states = [*waiting, {"running": {"startedAt": "2026-01-01T00:00:29Z"}}, {"terminated": ended}]
     pods = [pod(containerStatuses=[{**last, "state": state}]) for state in states]
-    says = "pod p does not stay up: it needs more memory than resources.limits.memory allows. Raise that in T"
-    assert {read_pod_state("p", item, template="T").message for item in pods} == {says}
+    (text,) = {read_pod_state("p", item, template="T").message for item in pods}
+    assert "resources.limits.memory" in text
+    assert text.endswith(" T")
+    assert text == text_snapshot
 
 
 def test_pod_is_not_crashing_after_a_successful_start_or_a_long_previous_run() -> None:
@@ -150,7 +165,7 @@ def test_pod_is_not_crashing_after_a_successful_start_or_a_long_previous_run() -
         assert read_pod_state("p", pod(initContainerStatuses=[item])).reason == ""
 
 
-def test_pod_stranded_by_its_volume_names_the_claim_and_the_machine() -> None:
+def test_pod_stranded_by_its_volume_names_the_claim_and_the_machine(text_snapshot: SnapshotAssertion) -> None:
     """The message is the scheduler's for a validator whose local volume is on a dead or cordoned machine."""
     says = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
@@ -158,7 +173,9 @@ def test_pod_stranded_by_its_volume_names_the_claim_and_the_machine() -> None:
     held["spec"] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-3-1a2b"}}]}
     facts = read_pod_state("p", held, volume_node="node1")
     assert (facts.reason, facts.stranded_claim) == ("Unschedulable", "aurora-3-1a2b")
-    assert "`kubectl uncordon node1`), or allow it in its template" in facts.message
+    text = facts.message
+    assert "`kubectl uncordon node1`" in text
+    assert text == text_snapshot
     held["status"]["conditions"][0]["message"] = 'persistentvolumeclaim "x" bound to non-existent persistentvolume "v"'
     assert read_pod_state("p", held).stranded_claim == "aurora-3-1a2b"
     for others in ("1 Insufficient cpu.", "1 node(s) didn't match Pod's node affinity/selector."):
@@ -208,7 +225,7 @@ def test_was_ready_is_true_once_the_pod_has_been_ready_since_its_container_start
 def test_advice_for_a_pod_names_its_template() -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
     facts = read_pod_state("p", pod(conditions=[condition]), template="spec.gateway.template of the World")
-    assert "in spec.gateway.template of the World" in facts.message
+    assert "spec.gateway.template of the World" in facts.message
 
 
 def test_status_with_another_node_id_or_genesis_is_discarded() -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
@@ -46,7 +47,9 @@ async def test_validator_gets_a_new_volume_if_its_machine_does_not_return() -> N
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes_one() -> None:
+async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes_one(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(4)
     before = volumes(harness)
     lose_machine(harness, "aurora-2", "aurora-3")
@@ -55,8 +58,8 @@ async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes
     await harness.settle()
     assert volumes(harness) == before
     says = harness.message("World", "aurora", "Degraded")
-    assert "Whether that volume is lost for good, only you can know" in says
-    command = re.search(r"kubectl -n default delete pvc (aurora-[23]) # aurora-[01] has all blocks", says)
+    assert says == text_snapshot
+    command = re.search(r"kubectl -n default delete pvc (aurora-[23]) # aurora-[01] ", says)
     assert command is not None
 
     harness.kube.remove("PersistentVolumeClaim", command[1])
@@ -65,7 +68,7 @@ async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes
     assert harness.condition("World", "aurora", "QuorumAvailable") == ("True", "AsExpected")
 
 
-async def test_deleting_the_volume_of_the_only_validator_is_never_suggested() -> None:
+async def test_deleting_the_volume_of_the_only_validator_is_never_suggested(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     harness.nodes.commit(18)
     await harness.settle()
@@ -77,7 +80,7 @@ async def test_deleting_the_volume_of_the_only_validator_is_never_suggested() ->
         for kind, name in (("World", "aurora"), ("Validator", "aurora-0")):
             says = harness.message(kind, name, "Degraded")
             assert "`kubectl uncordon node1`" in says
-            assert "Do not delete its claim" in says
+            assert says == text_snapshot
             assert "delete pvc" not in says
         harness.now_ms += 3_600_000
     assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0"]

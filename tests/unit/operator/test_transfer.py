@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.planning.topology import TRANSFER_TO
@@ -27,16 +28,16 @@ def edit_lease(harness: Harness, **spec: object) -> None:
     harness.kube.merge("Lease", LEASE, {"spec": spec})
 
 
-async def test_sequencer_transfers_the_lease_and_the_annotation_is_removed() -> None:
+async def test_sequencer_transfers_the_lease_and_the_annotation_is_removed(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     assert harness.world["sequencer"]["holder"] == "aurora-0"
     request_transfer(harness, "aurora-2")
     await harness.settle()
     assert harness.nodes.transfer_recipients == ["aurora-0"], "the holder is asked, once"
     assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-2", 2)
-    assert harness.events("WriterTransferred") == [
-        "WriterTransferred: aurora-2 writes instead of aurora-0, in term 2, as the World asked"
-    ]
+    (event,) = harness.events("WriterTransferred")
+    assert all(token in event for token in ("aurora-0", "aurora-2", "term 2"))
+    assert event == text_snapshot
     assert not is_transfer_requested(harness)
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
@@ -52,47 +53,48 @@ async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
         assert harness.world["sequencer"]["holder"] == {"aurora-0": "aurora-0"}.get(name, "right-hand")
 
 
-async def test_transfer_to_the_current_sequencer_succeeds_without_a_request() -> None:
+async def test_transfer_to_the_current_sequencer_succeeds_without_a_request(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     request_transfer(harness, "aurora-0")
     await harness.settle()
     assert harness.nodes.transfer_recipients == []
-    assert harness.events("WriterTransferred") == ["WriterTransferred: aurora-0 writes, in term 1"]
+    (event,) = harness.events("WriterTransferred")
+    assert all(token in event for token in ("aurora-0", "term 1"))
+    assert event == text_snapshot
     assert not is_transfer_requested(harness)
 
 
-async def test_refused_transfer_emits_one_event_and_changes_nothing() -> None:
+async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unfit["aurora-1"] = "12 blocks behind"
-    wishes = {
-        "aurora-9": "no Validator of this World is called aurora-9; there are aurora-0, aurora-1, aurora-2, aurora-3",
-        "": "names no Validator; there are aurora-0, aurora-1, aurora-2, aurora-3",
-        "aurora-1": "cannot write now: 12 blocks behind",
-    }
+    validators = "aurora-0, aurora-1, aurora-2, aurora-3"
+    wishes = {"aurora-9": validators, "": validators, "aurora-1": "12 blocks behind"}
     for target, why in wishes.items():
         request_transfer(harness, target)
         await harness.settle()
-        told = (
-            f"TransferRefused: the writer lease does not go to {target or 'anybody'}: {why}. The annotation is removed"
-        )
-        assert harness.events("TransferRefused")[-1] == told
+        event = harness.events("TransferRefused")[-1]
+        assert target in event
+        assert why in event
+        assert event == text_snapshot
         assert not is_transfer_requested(harness)
     assert len(harness.events("TransferRefused")) == len(wishes)
     assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-0", 1)
 
 
 @pytest.mark.slow
-async def test_transfer_to_a_joining_validator_is_refused() -> None:
+async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": 5}}})
     await harness.settle()
     request_transfer(harness, "aurora-4")
     await harness.settle()
-    assert "aurora-4 is not among the validators that vote" in harness.events("TransferRefused")[-1]
+    text = harness.events("TransferRefused")[-1]
+    assert "aurora-4" in text
+    assert text == text_snapshot
 
 
-async def test_transfer_waits_for_a_sequencer_and_reports_it() -> None:
+async def test_transfer_waits_for_a_sequencer_and_reports_it(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ALL_PODS
     request_transfer(harness, "aurora-2")
@@ -102,9 +104,9 @@ async def test_transfer_waits_for_a_sequencer_and_reports_it() -> None:
     harness.nodes.unreachable = []
     edit_lease(harness, holderIdentity="")
     await harness.once()
-    assert harness.message("World", "aurora", "Progressing") == (
-        "the writer lease is to go to aurora-2: no validator holds the Lease"
-    )
+    text = harness.message("World", "aurora", "Progressing")
+    assert "aurora-2" in text
+    assert text == text_snapshot
     await harness.settle()
     assert harness.world["sequencer"]["holder"] == "aurora-2"
     assert not is_transfer_requested(harness)
@@ -131,13 +133,14 @@ async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
     assert harness.world["sequencer"]["holder"] == "aurora-2"
 
 
-async def test_transfer_is_refused_without_the_governance_secret() -> None:
+async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.kube.remove("Secret", "aurora-governance-g1")
     request_transfer(harness, "aurora-2")
     await harness.settle()
-    assert "it cannot be signed" in harness.events("TransferRefused")[-1]
-    assert "restore the Secrets of the governance keys" in harness.events("TransferRefused")[-1]
+    text = harness.events("TransferRefused")[-1]
+    assert "agentworld leader transfer" in text
+    assert text == text_snapshot
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
@@ -154,12 +157,14 @@ async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> Non
 
 
 @pytest.mark.slow
-async def test_unknown_lease_holder_is_reported_and_not_shown_as_sequencer() -> None:
+async def test_unknown_lease_holder_is_reported_and_not_shown_as_sequencer(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     edit_lease(harness, holderIdentity="somebody", leaseTransitions=4)
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "UnknownWriter")
-    assert "names somebody, which is no validator" in harness.events("UnknownWriter")[-1]
+    text = harness.events("UnknownWriter")[-1]
+    assert "somebody" in text
+    assert text == text_snapshot
     assert harness.world["sequencer"].get("holder", "") == ""
     assert len(harness.events("WriterChanged")) == 1, "a stranger orders nothing"
     await harness.settle()
@@ -167,14 +172,17 @@ async def test_unknown_lease_holder_is_reported_and_not_shown_as_sequencer() -> 
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
-async def test_lowered_lease_term_is_reported() -> None:
+async def test_lowered_lease_term_is_reported(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     edit_lease(harness, leaseTransitions=6)
     await harness.settle()
     edit_lease(harness, leaseTransitions=1)
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "LeaseEdited")
-    assert "says term 2 after it was in term 7" in harness.events("LeaseEdited")[-1]
+    text = harness.events("LeaseEdited")[-1]
+    assert "2" in text
+    assert "7" in text
+    assert text == text_snapshot
     assert not [event for event in harness.events("WriterChanged") if "term 2" in event]
 
 
@@ -193,7 +201,7 @@ async def test_unrenewed_lease_of_an_idle_world_is_reported() -> None:
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "they have just begun"
 
 
-async def test_recreating_a_deleted_lease_emits_an_event() -> None:
+async def test_recreating_a_deleted_lease_emits_an_event(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     assert harness.events("LeaseMadeAgain") == [], "the first one is no news"
     harness.nodes.unreachable = ALL_PODS
@@ -204,13 +212,14 @@ async def test_recreating_a_deleted_lease_emits_an_event() -> None:
     await harness.once()
     # All nodes are unreachable, so the last term comes from the stored status. The fake nodes then acquire the Lease.
     assert harness.kube.read("Lease", LEASE)["spec"]["leaseTransitions"] == 7
-    assert harness.events("LeaseMadeAgain") == [
-        "LeaseMadeAgain: Lease aurora-sequencer was deleted and is made again; a validator takes it in a term above 7"
-    ]
+    (event,) = harness.events("LeaseMadeAgain")
+    assert "Lease aurora-sequencer" in event
+    assert event.endswith(" 7")
+    assert event == text_snapshot
 
 
 @pytest.mark.slow
 async def test_validator_joined_event_names_the_epoch_of_the_active_directory() -> None:
     harness = await running(4)
     assert harness.events("ValidatorJoined")
-    assert all("directory of epoch 1" in event for event in harness.events("ValidatorJoined"))
+    assert all("epoch 1" in event for event in harness.events("ValidatorJoined"))

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import NodeStatus
 from agentworld_core.manifests.pod_template import VolumeSpec
@@ -12,8 +14,8 @@ from agentworld_operator.plan.volumes import Growth, plan_growth
 from tests.unit.operator.harness import Harness, running
 
 NEARLY_FULL = NodeStatus(storage_used_percent=80)
-NO_LIMIT = "does not grow automatically: raise storage.size, or set storage.maxSize"
-NO_RESIZER = "has yet to grow to 15Gi: the storage driver has not resized it; see the events of its claim"
+NO_LIMIT = "storage.size"
+NO_RESIZER = "15Gi"
 GROWS = VolumeSpec(size="10Gi", max_size="40Gi")
 
 
@@ -33,9 +35,9 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
         # Older nodes report no percentage.
         (GROWS, claim("10Gi"), NodeStatus(storage_state="full"), Growth(request="15360Mi")),
         (GROWS, claim("30Gi"), NEARLY_FULL, Growth(request="40Gi")),  # The last step stops at maxSize.
-        (GROWS, claim("40Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),
+        (GROWS, claim("40Gi"), NEARLY_FULL, Growth(blocker="40Gi")),
         # This claim and the next one were resized manually.
-        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),
+        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(blocker="40Gi")),
         (GROWS, claim("20Gi"), NEARLY_FULL, Growth(request="30720Mi")),
         (GROWS, claim("1Gi", has="10Gi"), NEARLY_FULL, Growth(request="15360Mi")),  # It got more than requested.
         (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth(blocker=NO_RESIZER, may_resolve=True)),
@@ -43,16 +45,26 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
             GROWS,
             claim("15Gi", has="10Gi", waits="start the pod again"),
             NEARLY_FULL,
-            Growth(blocker="has yet to grow to 15Gi: start the pod again"),
+            Growth(blocker="start the pod again"),
         ),
         # A step is at least 1Gi.
         (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),
     ],
 )
 def test_nearly_full_volume_grows_by_half(
-    storage: VolumeSpec, volume: dict[str, Any], status: NodeStatus | None, plan: Growth
+    storage: VolumeSpec,
+    volume: dict[str, Any],
+    status: NodeStatus | None,
+    plan: Growth,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
-    assert plan_growth(storage, volume, status) == plan
+    growth = plan_growth(storage, volume, status)
+    # The expected blocker is only a name or a number that the message must contain.
+    assert dataclasses.replace(growth, blocker=plan.blocker) == plan
+    assert bool(growth.blocker) is bool(plan.blocker)
+    assert plan.blocker in growth.blocker
+    if plan.blocker:
+        assert growth.blocker == text_snapshot
 
 
 def sizes(harness: Harness) -> list[str]:
@@ -67,7 +79,7 @@ def finish_resizes(harness: Harness) -> None:
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"capacity": {"storage": size}}})
 
 
-async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported() -> None:
+async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_snapshot: SnapshotAssertion) -> None:
     template = {"storage": {"size": "10Gi", "maxSize": "20Gi"}}
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 4, "template": template})
@@ -85,7 +97,10 @@ async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported() -> Non
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
     says = harness.message("World", "aurora", "Degraded")
-    assert "the volume of aurora-0 is nearly full and has reached storage.maxSize, 20Gi: raise it" in says
+    assert "aurora-0" in says
+    assert "storage.maxSize" in says
+    assert "20Gi" in says
+    assert says == text_snapshot
     assert "aurora-2" in says
     assert len(harness.nodes.restarts) == restarts
     harness.nodes.used_percent = {}
@@ -94,7 +109,9 @@ async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported() -> Non
     assert sizes(harness) == ["20Gi", "10Gi", "20Gi", "10Gi"], "a volume never shrinks"
 
 
-async def test_storage_class_without_expansion_is_reported_before_the_volume_is_full() -> None:
+async def test_storage_class_without_expansion_is_reported_before_the_volume_is_full(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = Harness()
     storage = {"size": "10Gi", "maxSize": "20Gi"}
     harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": storage}})
@@ -105,8 +122,9 @@ async def test_storage_class_without_expansion_is_reported_before_the_volume_is_
         await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
     says = harness.message("World", "aurora", "Degraded")
-    assert "may not grow: patch PersistentVolumeClaim aurora-0 is forbidden" in says
-    assert "storage class that allows expansion" in says
+    assert "patch PersistentVolumeClaim aurora-0 is forbidden" in says
+    assert "docs/operations/scaling.md" in says
+    assert says == text_snapshot
     assert harness.outcome.requeue_seconds is not None, "a person may allow it, and nothing tells of that"
 
 
@@ -124,7 +142,7 @@ async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported
     [({"maxSize": "20Gi"}, 99, "VolumeNearlyFull"), ({"size": "15Gi"}, 10, "VolumeStuck")],
 )
 async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
-    storage: dict[str, str], used_percent: int, reason: str
+    storage: dict[str, str], used_percent: int, reason: str, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(1)
     finish_resizes(harness)
@@ -137,7 +155,9 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     harness.now_ms += 300_000
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", reason)
-    assert "has yet to grow to 15" in harness.message("World", "aurora", "Degraded")
+    text = harness.message("World", "aurora", "Degraded")
+    assert "15" in text
+    assert text == text_snapshot
     finish_resizes(harness)
     harness.nodes.used_percent = {}
     await harness.settle()

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import build_evidence, evidence_id
@@ -46,10 +47,12 @@ async def test_minimal_world_becomes_ready() -> None:
     assert harness.condition("World", "aurora", "FaultTolerant") == ("True", "AsExpected")
 
 
-async def test_startup_events_are_emitted_once() -> None:
+async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     assert len(harness.events("WorldInitialized")) == 1
-    assert harness.events("WriterChanged") == ["WriterChanged: aurora-0 is the writer (term 1)"]
+    (event,) = harness.events("WriterChanged")
+    assert all(token in event for token in ("aurora-0", "term 1"))
+    assert event == text_snapshot
     assert len(harness.events("ValidatorJoined")) == 4
     assert harness.events("QuorumLost") == []
 
@@ -143,7 +146,7 @@ async def test_deletion_policy_delete_removes_volumes_even_if_set_later() -> Non
     assert {kind for kind, _, _ in harness.kube.objects} == {"Event"}
 
 
-async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted() -> None:
+async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     harness.kube.remove("World", "aurora")
     await harness.once()
@@ -153,7 +156,7 @@ async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted() -
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
-    assert "restore its Secrets" in harness.message("World", "aurora", "Ready")
+    assert harness.message("World", "aurora", "Ready") == text_snapshot
     assert harness.kube.names("Secret") == []
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     fresh = Harness()
@@ -180,16 +183,15 @@ async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones() -> No
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_replica_field_overridden_by_the_world_template_is_reported() -> None:
+async def test_replica_field_overridden_by_the_world_template_is_reported(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(2)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"nodeSelector": {"disk": "fast"}, "weight": 2}})
     await harness.settle()
     assert harness.condition("World", "aurora", "FieldsEffective") == ("False", "NotYetEffective")
     says = harness.message("World", "aurora", "FieldsEffective")
-    assert says == (
-        "spec.validators.template of the World says otherwise: Validator aurora-1 spec.nodeSelector."
-        " Remove what has no effect"
-    )
+    assert "spec.validators.template" in says
+    assert "Validator aurora-1 spec.nodeSelector" in says
+    assert says == text_snapshot
     assert [member.weight for member in harness.nodes.chain[-1].members] == [1, 2]
 
 
@@ -337,14 +339,14 @@ async def test_validator_with_an_invalid_spec_stays_a_member() -> None:
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
-async def test_new_validator_with_a_reserved_name_is_rejected() -> None:
+async def test_new_validator_with_a_reserved_name_is_rejected(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]
     for name in ("aurora-gateway", "aurora-observer-0", "peers", "settings"):
         harness.apply("Validator", name, world="aurora", validatorId="mine")
         await harness.settle()
         assert harness.condition("Validator", name, "Ready") == ("False", "InvalidSpec")
-        assert "give the Validator another name" in harness.message("Validator", name, "Ready")
+        assert harness.message("Validator", name, "Ready") == text_snapshot
         assert harness.kube.read("ConfigMap", "aurora-config")["data"] == config
         harness.kube.remove("Validator", name)
     await harness.settle()
@@ -469,18 +471,22 @@ async def test_lost_quorum_emits_one_event_and_the_world_recovers() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready() -> None:
+async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NodesNotReady")
     assert harness.world["validators"]["summary"] == "3/4"
-    assert harness.message("World", "aurora", "Degraded") == (
-        "cannot vote now: aurora-1 (does not answer, on a machine). The status of each Validator says why"
-    )
+    text = harness.message("World", "aurora", "Degraded")
+    assert "aurora-1" in text
+    assert text == text_snapshot
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
-    assert "was started on a machine and does not answer" in harness.message("Validator", "aurora-1", "Ready")
+    text = harness.message("Validator", "aurora-1", "Ready")
+    assert "aurora-1" in text
+    assert text == text_snapshot
 
 
 async def test_problem_annotation_shows_the_degraded_message_until_it_is_resolved() -> None:

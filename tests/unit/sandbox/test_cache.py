@@ -8,6 +8,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
@@ -133,7 +134,7 @@ def test_a_group_writable_directory_is_emptied_and_made_private(tmp_path: Path, 
 
 
 def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: list[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: list[str], text_snapshot: SnapshotAssertion
 ) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "real").mkdir()
@@ -145,8 +146,10 @@ def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_re
         assert len(compiled) == times, name
     assert list((tmp_path / "real").iterdir()) == []
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-    with pytest.raises(InvalidField, match="user who runs the node"):
+    with pytest.raises(InvalidField) as caught:
         MachineCodeCache(tmp_path / "real", engine_id="e" * 64, limit_bytes=3500)
+    assert caught.value.field == "cache_folder"
+    assert caught.value.message == text_snapshot
 
 
 def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(tmp_path: Path) -> None:

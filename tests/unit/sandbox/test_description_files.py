@@ -44,7 +44,8 @@ async def test_the_python_api_and_the_cli_build_the_same_described_module():
 
 def test_module_build_writes_a_self_contained_copy(tmp_path):
     folder = Path(shutil.copytree(FOLDER, tmp_path / "source", ignore=shutil.ignore_patterns("node_modules")))
-    assert "must be another folder" in invoke("module", "build", folder / "purse.wasm").stderr
+    in_place = invoke("module", "build", folder / "purse.wasm")
+    assert (in_place.exit_code, "--into" in in_place.stderr) == (1, True)
     assert invoke("module", "build", folder / "purse.wasm", "--into", tmp_path).exit_code == 0
     assert read_module(tmp_path / "purse.wasm") == read_module(folder / "purse.wasm")
     assert (folder / "purse.wasm").read_bytes() == CODE

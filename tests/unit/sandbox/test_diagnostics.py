@@ -140,7 +140,7 @@ def test_breakpoint_works_in_the_host_interpreter_and_is_rejected_by_the_build(t
     monkeypatch.setattr(sys, "breakpointhook", quit_debugger)
     with pytest.raises(bdb.BdbQuit):
         world.agent("ada").act("a.b")
-    with pytest.raises(InvalidField, match=r"line 4: breakpoint\(\) works only in a native run.*native=True"):
+    with pytest.raises(InvalidField, match=r"line 4: breakpoint\(\) .*native=True"):
         World(tmp_path / "stops.py")
 
 
@@ -150,19 +150,20 @@ def check_script(imports, statement):
 
 
 @pytest.mark.parametrize(
-    ("imports", "statement", "message"),
+    ("imports", "statement", "kind"),
     [
-        ("from agentworld import emit", "emit('wealth_beat.step')", "'wealth_beat.step' is not a valid event kind"),
-        ("from agentworld import *", "emit('Lake.Caught')", "is not a valid"),
-        ("import agentworld as aw", "aw.emit('a.b.c.d.e')", "is not a valid"),
-        ("from agentworld import emit as say", "say(KIND)", "'wealth_beat.step' is not a valid"),
-        ("from agentworld import emit", "emit(f'wealth_beat.{name}')", "is not a valid"),
-        ("from agentworld import emit", "emit('agent.died')", "kinds that start with agent belong to the kernel"),
+        pytest.param("from agentworld import emit", "emit('wealth_beat.step')", "wealth_beat.step", id="underscore"),
+        pytest.param("from agentworld import *", "emit('Lake.Caught')", "Lake.Caught", id="upper-case"),
+        pytest.param("import agentworld as aw", "aw.emit('a.b.c.d.e')", "a.b.c.d.e", id="five-words"),
+        pytest.param("from agentworld import emit as say", "say(KIND)", "wealth_beat.step", id="constant"),
+        pytest.param("from agentworld import emit", "emit(f'wealth_beat.{name}')", "wealth_beat", id="f-string"),
+        pytest.param("from agentworld import emit", "emit('agent.died')", "agent.died", id="reserved"),
     ],
 )
-def test_the_build_rejects_a_kind_that_cannot_be_emitted(imports, statement, message):
-    with pytest.raises(InvalidField, match=f"line 4: .*{message}"):
+def test_the_build_rejects_a_kind_that_cannot_be_emitted(imports, statement, kind, text_snapshot):
+    with pytest.raises(InvalidField, match=f"line 4: .*{kind}") as caught:
         check_script(imports, statement)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -178,11 +179,12 @@ def test_the_build_accepts_kinds_that_may_be_valid(imports, statement):
 
 
 @pytest.mark.slow
-def test_the_build_warns_of_a_rule_for_the_scripts_own_event():
+def test_the_build_warns_of_a_rule_for_the_scripts_own_event(text_snapshot):
     source = "from agentworld import *\n@on_event({})\ndef rule(state, event):\n    emit('lake.caught')\n"
     for arguments in ("'lake.caught'", "'lake.*'"):
-        with pytest.warns(UserWarning, match="will not fire for the lake.caught events of this script") as caught:
+        with pytest.warns(UserWarning, match=r"lake\.caught.*from_others=True") as caught:
             scripts.build_script("lake.py", source.format(arguments).encode())
+        assert str(caught[0].message) == text_snapshot
         assert (caught[0].filename, caught[0].lineno) == ("lake.py", 2)
     for arguments in ("'lake.caught', from_others=True", "'*'", "'pond.caught'"):
         scripts.build_script("lake.py", source.format(arguments).encode())  # a warning would be an error here

@@ -210,42 +210,44 @@ def test_the_call_helper_refuses_the_same_payloads_as_the_published_schema(lake,
 
 
 @pytest.mark.parametrize(
-    ("field", "says"),
+    ("field", "name"),
     [
-        ("nets", "nets has no type; write nets: int, say"),
-        ("nets: int, boat=1", "boat has no type; write boat: int, say"),
-        ("nets: int, *others", "others cannot be a field"),
-        ("nets: int, **others", "others cannot be a field"),
-        ("nets: float", "nets: no payload has a float; use int, str"),
-        ("nets: int | str", "nets: no payload has a int | str"),
-        ("nets: Annotated[int, range(9, 1)]", "nets: range(9, 1) is no limit for it"),
-        ("nets: Annotated[bool, range(9)]", "nets: range(9) is no limit for it"),
-        ("nets: Annotated[int, (1, 10)]", "nets: (1, 10) is neither a range nor a sentence"),
-        ("nets: Annotated[int, 1, 10]", "nets: 1 is neither a range nor a sentence"),
-        ("nets: Annotated[int, range(MOST)]", "nets: len([]) must be written out"),
-        ("nets: Annotated[int, range(1, 11)] = 50", "the default of nets must be a whole number from 1 to 10, not 50"),
-        ("nets: int = f()", "nets: f() must be written out"),
-        ("nets: int = 1.5", "the default of nets must be a whole number, not 1.5"),
-        ("nets: Any = b''", "nets: "),
-        ("nets: Literal[b'']", "nets: "),
-        ("nets: Any = 1.5", "nets: "),
-        ("nets: list[int, str]", "nets: "),
-        ("nets: Annotated", "nets: "),
-        ("nets: 'int['", "nets: "),
+        ("nets", "nets"),
+        ("nets: int, boat=1", "boat"),
+        ("nets: int, *others", "others"),
+        ("nets: int, **others", "others"),
+        ("nets: float", "nets"),
+        ("nets: int | str", "nets"),
+        ("nets: Annotated[int, range(9, 1)]", "nets"),
+        ("nets: Annotated[bool, range(9)]", "nets"),
+        ("nets: Annotated[int, (1, 10)]", "nets"),
+        ("nets: Annotated[int, 1, 10]", "nets"),
+        ("nets: Annotated[int, range(MOST)]", "nets"),
+        ("nets: Annotated[int, range(1, 11)] = 50", "nets"),
+        ("nets: int = f()", "nets"),
+        ("nets: int = 1.5", "nets"),
     ],
 )
-def test_an_invalid_signature_fails_the_build_with_line_and_remedy(field, says):
-    with pytest.raises(InvalidField) as caught:
+def test_an_invalid_signature_fails_the_build_with_line_and_remedy(field, name, text_snapshot):
+    with pytest.raises(InvalidField, match=f'^File "lake.py", line 5: .*{name}') as caught:
         build_script("lake.py", RULE.format(field).encode())
-    assert str(caught.value).startswith(f'File "lake.py", line 5: {says}')
+    assert caught.value.remedy
+    assert str(caught.value) == text_snapshot
+
+
+@pytest.mark.parametrize(
+    "annotation", ["Any = b''", "Literal[b'']", "Any = 1.5", "list[int, str]", "Annotated", "'int['"]
+)
+def test_a_malformed_annotation_fails_the_build_with_line_and_remedy(annotation):
+    """These messages may quote an error of Python, so they have no snapshot."""
+    with pytest.raises(InvalidField, match=r'^File "lake\.py", line 5: nets: ') as caught:
+        build_script("lake.py", RULE.format(f"nets: {annotation}").encode())
     assert caught.value.remedy
 
 
 @pytest.mark.parametrize("fields", ["nets: int", "nets: Literal[1, 2], boat: str"])
 def test_a_field_in_place_of_the_action_parameter_fails_the_build(fields):
-    with pytest.raises(
-        InvalidField, match=r"line 5: nets stands where the action is given; write \w+\(state, action, "
-    ):
+    with pytest.raises(InvalidField, match=r"line 5: nets .* \w+\(state, action, nets"):
         build_script("lake.py", RULE.replace("action, ", "").format(fields).encode())
 
 
@@ -254,7 +256,7 @@ def test_a_field_in_place_of_the_action_parameter_fails_the_build(fields):
     [
         ("@on('x.*')\ndef f(state, action, n: int): pass", "one rule for one kind names its fields"),
         ("@on('x.y')\n@on('x.y')\ndef f(state, action, n: int): pass", "one rule for one kind names its fields"),
-        ("@on('message.send')\ndef f(state, action, to: str): pass", "lake.py would refuse each message.send"),
+        ("@on('message.send')\ndef f(state, action, to: str): pass", r"^lake\.py .* message\.send.* to, body"),
     ],
 )
 def test_typed_fields_are_rejected_for_patterns_duplicate_rules_and_mismatched_built_ins(rules, says):

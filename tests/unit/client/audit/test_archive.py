@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import bz2
 import dataclasses
+import errno
 import gzip
 import io
 import lzma
+import os
 import tarfile
 import zipfile
 from collections.abc import Callable
@@ -14,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveWriter, file_hash
@@ -132,11 +135,15 @@ class TestExport:
             await export(ChainSource(chain), tmp_path / "world.tar", height=9)
         assert names_in(tmp_path) == []
 
-    async def test_existing_or_unwritable_path_is_rejected(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
+    async def test_existing_or_unwritable_path_is_rejected(
+        self, chain: Chain, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         before = read(archive)
-        for path, says in ((archive, "exists already"), (tmp_path / "no" / "world.tar", "cannot be written")):
-            with pytest.raises(InvalidField, match=says):
+        for path in (archive, tmp_path / "no" / "world.tar"):
+            with pytest.raises(InvalidField) as caught:
                 await exported(chain, path)
+            assert (caught.value.field, caught.value.value) == ("file", path)
+            assert caught.value.message.removesuffix(os.strerror(errno.ENOENT)) == text_snapshot
         assert read(archive) == before
 
 
@@ -278,7 +285,7 @@ async def test_newer_archive_format_is_not_reported_as_damage(archive: Path, tmp
     """This also holds if the header has unknown fields."""
     items = header(format=2)(entries(archive))
     data = bytes([items[0][1][0] + len(more)]) + items[0][1][1:] + more
-    with pytest.raises(NewerFormat, match="format 2 of a newer agent-world"):
+    with pytest.raises(NewerFormat, match=r"\b2\b"):
         ArchiveSource(written(tmp_path / "later.tar", [(items[0][0], data), *items[1:]]))
 
 
@@ -300,11 +307,12 @@ class TestFileFormat:
             with pytest.raises(AgentWorldError):
                 await checked(path)
 
-    async def test_trailing_bytes_are_rejected(self, archive: Path) -> None:
+    async def test_trailing_bytes_are_rejected(self, archive: Path, text_snapshot: SnapshotAssertion) -> None:
         with archive.open("ab") as file:
             file.write(b"\0")
-        with pytest.raises(ArchiveDamaged, match="end of the file"):
+        with pytest.raises(ArchiveDamaged) as caught:
             await checked(archive)
+        assert str(caught.value) == text_snapshot
 
     @pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.DIRTYPE, tarfile.GNUTYPE_LONGNAME])
     async def test_entries_other_than_regular_files_are_rejected(
@@ -324,20 +332,20 @@ class TestFileFormat:
             await checked(path)
 
     async def test_compressed_repacked_or_unrelated_file_gets_a_specific_error(
-        self, archive: Path, tmp_path: Path
+        self, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
         data, again = read(archive), tmp_path / "again.tar"
         items, packed = entries(archive), io.BytesIO()
         with zipfile.ZipFile(packed, "w") as file:
             file.write(archive)
         cases = [
-            ("compressed with gzip", gzip.compress(data)),
-            ("compressed with bzip2", bz2.compress(data)),
-            ("compressed with xz", lzma.compress(data)),
-            ("compressed with zip", packed.getvalue()),
-            ("is empty", b""),
-            ("no archive of a world", b"<!doctype html><title>404</title>"),
-            ("no archive of a world", read(written(tmp_path / "headless.tar", items[1:]))),
+            ("gzip", gzip.compress(data)),
+            ("bzip2", bz2.compress(data)),
+            ("xz", lzma.compress(data)),
+            ("zip", packed.getvalue()),
+            ("empty", b""),
+            ("html", b"<!doctype html><title>404</title>"),
+            ("headless", read(written(tmp_path / "headless.tar", items[1:]))),
         ]
         for form in (tarfile.GNU_FORMAT, tarfile.PAX_FORMAT, tarfile.USTAR_FORMAT):
             with tarfile.open(again, "w", format=form) as tar:
@@ -345,11 +353,14 @@ class TestFileFormat:
                     info = tarfile.TarInfo(name)
                     info.size, info.mtime = len(content), 1_767_225_600
                     tar.addfile(info, io.BytesIO(content))
-            cases.append(("packed again by another program", read(again)))
-        for says, content in cases:
+            cases.append((f"repacked-{form}", read(again)))
+        messages = {}
+        for name, content in cases:
             again.write_bytes(content)
-            with pytest.raises(InvalidField, match=says):
+            with pytest.raises(InvalidField) as caught:
                 ArchiveSource(again)
+            messages[name] = str(caught.value)
+        assert messages == text_snapshot
 
     def test_entry_header_round_trips_and_rejects_invalid_input(self) -> None:
         header_ = entry_header("blocks/1", 10)

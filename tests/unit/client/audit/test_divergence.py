@@ -7,8 +7,9 @@ import math
 from collections.abc import Sequence
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.audit.divergence import Comparison, compare
+from agentworld_client.audit.divergence import SIDES, Comparison, compare
 from agentworld_client.errors import VerificationFailed
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ledger.block import execute
@@ -114,7 +115,7 @@ class TestDivergentResult:
         assert event is not None
         assert (found.what, found.field, found.position, found.number) == ("event", "kind", position, event.event_id)
         assert found.action_id == moves(height)[position].action_id
-        assert "one says agent.moved_elsewhere, the other says agent.moved" in str(found)
+        assert str(found).endswith(f"{SIDES[0]} agent.moved_elsewhere, {SIDES[1]} agent.moved")
 
     @pytest.mark.parametrize("position", range(len(PEOPLE)))
     async def test_forged_receipt_is_traced_to_its_action(self, chain: Chain, position: int) -> None:
@@ -212,23 +213,29 @@ class TestVerdicts:
 
 
 class TestInconsistentSources:
-    async def test_different_genesis_is_rejected(self, chain: Chain) -> None:
+    async def test_different_genesis_is_rejected(self, chain: Chain, text_snapshot: SnapshotAssertion) -> None:
         other = Chain(make_genesis(first_directory({"a": 2, "b": 1, "c": 1, "d": 1})))
-        with pytest.raises(VerificationFailed, match="two worlds") as caught:
+        with pytest.raises(VerificationFailed) as caught:
             await compare(ChainSource(chain), ChainSource(other))
+        assert str(caught.value) == text_snapshot
         assert caught.value.place == "genesis"
 
-    async def test_block_with_the_wrong_parent_hash_is_rejected(self, chain: Chain) -> None:
+    async def test_block_with_the_wrong_parent_hash_is_rejected(
+        self, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         other = ChainSource(chain)
         bundle = other.bundles[8]
         block = resign(dataclasses.replace(bundle.block, prev_block_hash="1" * 64), "a")
         others: Sequence[BlockBundle] = a_chain(HEIGHT, other_from=9).bundles
         other.bundles[8:] = [dataclasses.replace(bundle, block=block), *others[9:]]
-        with pytest.raises(VerificationFailed, match="does not follow") as caught:
+        with pytest.raises(VerificationFailed) as caught:
             await compare(ChainSource(chain), other)
+        assert str(caught.value) == text_snapshot
         assert (caught.value.height, caught.value.place) == (9, "block.prev_block_hash")
 
-    async def test_announced_block_that_is_not_served_is_rejected(self, chain: Chain) -> None:
+    async def test_announced_block_that_is_not_served_is_rejected(
+        self, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         blocks = other.blocks
 
@@ -236,11 +243,15 @@ class TestInconsistentSources:
             return () if start == 8 else await blocks(start, limit=limit)
 
         other.blocks = hiding  # type: ignore[method-assign]
-        with pytest.raises(VerificationFailed, match="does not serve"):
+        with pytest.raises(VerificationFailed) as caught:
             await compare(ChainSource(chain), other)
+        assert str(caught.value) == text_snapshot
 
-    async def test_block_with_the_wrong_height_is_rejected(self, chain: Chain) -> None:
+    async def test_block_with_the_wrong_height_is_rejected(
+        self, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         other.bundles[7] = other.bundles[6]
-        with pytest.raises(VerificationFailed, match="serves block 7 instead"):
+        with pytest.raises(VerificationFailed) as caught:
             await compare(ChainSource(chain), other)
+        assert str(caught.value) == text_snapshot

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_client.audit.archive import ArchiveSource
@@ -80,7 +81,7 @@ async def test_unrelated_worlds_are_not_compared(tmp_path: Path) -> None:
 
 
 async def test_origin_state_that_the_parent_never_had_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     world = a_world()
     future = world.fork("other")
@@ -90,5 +91,6 @@ async def test_origin_state_that_the_parent_never_had_is_rejected(
         return await block(source, 1)
 
     monkeypatch.setattr(ArchiveSource, "block", another)
-    with pytest.raises(VerificationFailed, match="height 2: the state root there is"):
+    with pytest.raises(VerificationFailed) as caught:
         await compared(tmp_path, world, future)
+    assert str(caught.value) == text_snapshot

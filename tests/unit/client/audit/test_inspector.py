@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.errors import VerificationFailed
@@ -50,7 +51,9 @@ class TestLookups:
         assert len(by_height["certificate"]["votes"]) == 4
         assert "epoch 2" in by_height["proof"][0]
 
-    async def test_state_is_rebuilt_at_any_height(self, chain: Chain, source: ChainSource) -> None:
+    async def test_state_is_rebuilt_at_any_height(
+        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
+    ) -> None:
         it = await inspector(source)
         for height, expected in ((4, {"lit": False}), (5, {"lit": False}), (6, {"lit": True}), (8, {"lit": True})):
             found = await it.state("object/lamp", height=height)
@@ -58,8 +61,9 @@ class TestLookups:
             assert found["state_root"] == chain.bundles[height - 1].block.state_root
         assert (await it.state("agent/bob"))["value"]["position"] == [5, 5]
         assert (await it.state("meta", height=0))["value"]["tick"] == 0
-        with pytest.raises(NotFound, match="height 3 has no such key"):
+        with pytest.raises(NotFound) as caught:
             await it.state("object/lamp", height=3)
+        assert str(caught.value) == text_snapshot
 
     async def test_receipt_includes_its_action(self, chain: Chain, source: ChainSource) -> None:
         refused = chain.bundles[6].batch.actions[0]
@@ -69,15 +73,20 @@ class TestLookups:
         source.pooled.add("a" * 64)
         assert (await (await inspector(source)).receipt("a" * 64))["proof"] == []
 
-    async def test_snapshot_is_found_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
+    async def test_snapshot_is_found_by_height_and_by_hash(
+        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
+    ) -> None:
         it = await inspector(source)
         found = await it.snapshot("6")
         assert found == await it.snapshot(chain.bundles[5].block.snapshot_ref or "")
         assert (found["epoch"], found["state_root"]) == (6, chain.bundles[5].block.state_root)
-        with pytest.raises(NotFound, match="names no such snapshot"):
+        with pytest.raises(NotFound) as caught:
             await it.snapshot("5")
+        assert str(caught.value) == text_snapshot
 
-    async def test_segment_is_linked_to_the_block_that_references_it(self, chain: Chain, source: ChainSource) -> None:
+    async def test_segment_is_linked_to_the_block_that_references_it(
+        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
+    ) -> None:
         segment = chain.bundles[7].block.segments[1]
         found = await (await inspector(source)).segment(segment.content_hash)
         assert (found["height"], found["events"][0]["event_id"]) == (8, segment.from_event_id)
@@ -85,8 +94,9 @@ class TestLookups:
         source.blobs[content_id(stray)] = stray
         found = await (await inspector(source)).segment(content_id(stray))
         assert (found["height"], len(found["proof"])) == (None, 1)
-        with pytest.raises(NotFound, match="no journal segment"):
+        with pytest.raises(NotFound) as caught:
             await (await inspector(source)).segment(chain.bundles[7].block.receipts_root)
+        assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -132,15 +142,17 @@ class TestTamperedSource:
             return
         assert (await self.failure(source, "block", "8")).height == 8
 
-    async def test_block_other_than_the_requested_one_is_rejected(self, source: ChainSource) -> None:
+    async def test_block_other_than_the_requested_one_is_rejected(
+        self, source: ChainSource, text_snapshot: SnapshotAssertion
+    ) -> None:
         wanted = block_hash_of(source.bundles[7].block)
 
         async def other(block: object) -> Any:
             return source.bundles[6]
 
         source.block = other  # type: ignore[method-assign]
-        assert "another block" in str(await self.failure(source, "block", wanted))
-        assert "another block" in str(await self.failure(source, "block", "8"))
+        assert str(await self.failure(source, "block", wanted)) == text_snapshot
+        assert str(await self.failure(source, "block", "8")) == text_snapshot
 
     async def test_unsigned_membership_directory_is_rejected(self, chain: Chain, source: ChainSource) -> None:
         unsigned = dataclasses.replace(successor(chain.genesis.directory, DirectoryChanges()), signatures=())
@@ -148,13 +160,13 @@ class TestTamperedSource:
         assert (await self.failure(source, "block", "8")).cause_code in ("unauthorized", "invalid_signature")
 
     async def test_receipts_and_snapshot_manifest_of_another_block_are_rejected(
-        self, chain: Chain, source: ChainSource
+        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
     ) -> None:
         action_id = chain.bundles[7].batch.actions[0].action_id
         source.blobs[chain.bundles[7].block.receipts_root] = chain.executions[6].blobs[
             chain.bundles[6].block.receipts_root
         ]
-        assert "no such action" in str(await self.failure(source, "receipt", action_id))
+        assert str(await self.failure(source, "receipt", action_id)) == text_snapshot
         first, second = (chain.bundles[height - 1].block.snapshot_ref or "" for height in (3, 6))
         source.blobs[second] = source.blobs[first]
         assert (await self.failure(source, "snapshot", "6")).cause_code == "hash_mismatch"
@@ -196,12 +208,13 @@ class TestGatewayProofs:
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
             return await (await Inspector.open(client)).state(key)
 
-    async def test_the_value_comes_from_the_proof(self, chain: Chain) -> None:
+    async def test_the_value_comes_from_the_proof(self, chain: Chain, text_snapshot: SnapshotAssertion) -> None:
         found = await self.ask(chain, "agent/bob", value={"position": [0, 0]})
         assert (found["value"]["position"], found["height"]) == ([5, 5], 8)
         assert len(found["proof"]) == 3
-        with pytest.raises(NotFound, match="its root"):
+        with pytest.raises(NotFound) as caught:
             await self.ask(chain, "agent/eve", value={"position": [0, 0]})
+        assert str(caught.value) == text_snapshot
 
     @pytest.mark.parametrize(
         "lies",

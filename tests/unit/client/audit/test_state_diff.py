@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.state_diff import Changes, changes_between
 from agentworld_client.errors import VerificationFailed
@@ -93,6 +94,7 @@ async def test_journal_that_does_not_match_its_block_is_rejected(chain: Chain, l
     assert caught.value.height == 5
 
 
-async def test_height_beyond_the_head_raises_not_available(chain: Chain) -> None:
-    with pytest.raises(NotAvailable, match="newest height is 8"):
+async def test_height_beyond_the_head_raises_not_available(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(NotAvailable) as caught:
         await changes(chain, 2, 9)
+    assert str(caught.value) == text_snapshot

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
@@ -71,7 +72,7 @@ def test_summary_size_is_bounded_for_many_rows_fields_and_tables() -> None:
     assert (len(people["numbers"]), people["numbers"][-1]["path"]) == (20, ["wealth"])
 
 
-def test_compare_prints_the_summary_of_two_forks(tmp_path: Path) -> None:
+def test_compare_prints_the_summary_of_two_forks(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     world = World()
     world.agents(["ada", "bob"])
     futures = world.fork("left"), world.fork("right")
@@ -81,15 +82,8 @@ def test_compare_prints_the_summary_of_two_forks(tmp_path: Path) -> None:
     shown = compared(tmp_path, *futures)
     lines = [" ".join(line.split()) for line in shown.stdout.partition("\n\n")[2].splitlines()]
     assert shown.exit_code == NOT_VERIFIED
-    assert lines == [
-        "What became of them left right",
-        "height 2 2",
-        "agents: 1 not the same 2 2",
-        "ada position [0, 9] [1, 9]",
-        "objects: 1 not the same 1 1",
-        "data.size 0 in all, 0 to 0 1 in all, 1 to 1",
-        "sign data.size 0 1",
-    ]
+    assert {"ada position [0, 9] [1, 9]", "sign data.size 0 1"} <= {*lines}
+    assert lines == text_snapshot
     assert json.loads(compared(tmp_path, *futures, "--rows", "0", "-o", "json").stdout)["outcome"] is None
 
 
@@ -102,24 +96,28 @@ def test_newlines_in_agent_data_are_escaped(tmp_path: Path) -> None:
     assert " ".join(last.split()) == r"sign data.a\nb x\nheight 9 9"
 
 
-def test_compare_reports_identical_states(tmp_path: Path) -> None:
+def test_compare_reports_identical_states(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     world = World()
     world.agent("ada")
     shown = compared(tmp_path, world, world.fork("idle"))
-    assert (shown.exit_code, "what modules keep are the same" in shown.stdout) == (0, True)
+    assert shown.exit_code == 0
+    assert shown.stdout.splitlines()[-1] == text_snapshot
 
 
-def test_divergence_is_reported_even_if_a_state_is_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_divergence_is_reported_even_if_a_state_is_unavailable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     async def gone(*_: object, **__: object) -> None:
-        raise NotFound("the folder has the blocks from height 9 on")
+        raise NotFound("pruned for this test")
 
     monkeypatch.setattr(state_summary, "chain_at", gone)
     runs = World(), World()
     for name, run in zip(("ada", "bob"), runs, strict=True):
         run.agent(name)
     shown = compared(tmp_path, *runs)
-    assert (shown.exit_code, "They part at height 1" in shown.stdout) == (NOT_VERIFIED, True)
-    assert "What became of them is not known: the folder has the blocks from height 9 on" in shown.stdout
+    assert (shown.exit_code, "height 1" in shown.stdout) == (NOT_VERIFIED, True)
+    (explanation,) = (line for line in shown.stdout.splitlines() if "pruned for this test" in line)
+    assert explanation == text_snapshot
 
 
 def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_height(tmp_path: Path) -> None:

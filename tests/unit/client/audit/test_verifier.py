@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
@@ -195,39 +196,51 @@ async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(
     assert len(files(tmp_path)) == 2, "what is wrong is not kept"
 
 
-async def test_head_that_differs_from_the_replay_is_rejected(chain: Chain, tmp_path: Path) -> None:
+async def test_head_that_differs_from_the_replay_is_rejected(
+    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     world = World(chain)
     for field in ("state_root", "block_hash"):
         world.head = dataclasses.replace(make_head(chain.bundles[-1]), **{field: "c" * 64})  # type: ignore[arg-type]
-        with pytest.raises(VerificationFailed, match="is not the replayed one") as caught:
+        with pytest.raises(VerificationFailed) as caught:
             await verify(world, tmp_path)
+        assert str(caught.value) == text_snapshot
         assert caught.value.height == HEIGHT
 
 
-async def test_announced_block_that_is_not_served_is_rejected(chain: Chain, tmp_path: Path) -> None:
+async def test_announced_block_that_is_not_served_is_rejected(
+    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     world = World(chain)
     world.bundles = world.bundles[:3]
-    with pytest.raises(VerificationFailed, match="is not served") as caught:
+    with pytest.raises(VerificationFailed) as caught:
         await verify(world, tmp_path)
+    assert str(caught.value) == text_snapshot
     assert caught.value.height == 4
     world.head = dataclasses.replace(make_head(chain.bundles[-1]), height=2**60)
     with pytest.raises(VerificationFailed):
         await verify(world, tmp_path)
 
 
-async def test_height_beyond_the_head_raises_not_available(chain: Chain, tmp_path: Path) -> None:
-    with pytest.raises(NotAvailable, match="newest height is 5"):
+async def test_height_beyond_the_head_raises_not_available(
+    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(NotAvailable) as caught:
         await verify(World(chain), tmp_path, up_to=6)
+    assert str(caught.value) == text_snapshot
 
 
-async def test_untrusted_or_modified_genesis_is_rejected(chain: Chain, tmp_path: Path) -> None:
-    with pytest.raises(VerificationFailed, match="trusted") as caught:
+async def test_untrusted_or_modified_genesis_is_rejected(
+    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(VerificationFailed, match="d" * 64) as caught:
         await verify(World(chain), tmp_path, trusted="d" * 64)
     assert caught.value.height == 0
     world = World(chain)
     world.genesis = dataclasses.replace(chain.genesis, created_at_ms=7)
-    with pytest.raises(VerificationFailed, match="genesis is wrong"):
+    with pytest.raises(VerificationFailed) as caught:
         await verify(world, tmp_path)
+    assert str(caught.value) == text_snapshot
 
 
 async def test_store_path_that_is_a_file_is_rejected(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
@@ -54,17 +55,19 @@ async def test_verification_starts_at_the_genesis_if_the_snapshot_is_missing(cha
     assert (await verify(source, start=8)).from_height == 1
 
 
-async def test_corrupt_snapshot_is_rejected(chain: Chain) -> None:
+async def test_corrupt_snapshot_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
     source = ChainSource(chain)
     source.blobs[chain.bundles[5].block.snapshot_ref or ""] = b"garbage"
-    with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:
+    with pytest.raises(VerificationFailed) as caught:
         await verify(source, start=8)
+    assert str(caught.value) == text_snapshot
     assert caught.value.height == 6
 
 
-async def test_start_above_the_end_height_is_rejected(chain: Chain) -> None:
-    with pytest.raises(InvalidField, match="must not be above 4"):
+async def test_start_above_the_end_height_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(InvalidField) as caught:
         await verify(ChainSource(chain), start=5, up_to=4)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize("replay", [False, True])
@@ -119,7 +122,8 @@ class TestWrongResults:
         assert error.difference is not None
         assert error.difference.action_id == self.two_moves()[1].action_id
         assert (error.difference.what, error.difference.field, error.difference.position) == ("event", "payload", 1)
-        assert "first difference is of action" in str(error)
+        assert error.difference.action_id in str(error)
+        assert str(error).endswith(str(error.difference))
         assert error.as_dict()["difference"]["executed"].startswith("{")  # type: ignore[index]
 
     async def test_the_first_receipt_that_differs_names_its_action(self, chain: Chain) -> None:
@@ -130,12 +134,14 @@ class TestWrongResults:
         assert (error.difference.stated, error.difference.executed) == (False, True)
         assert error.place == "block.receipts_root" or error.place == "block.event_root"
 
-    async def test_wrong_step_event_is_not_attributed_to_an_action(self, chain: Chain) -> None:
+    async def test_wrong_step_event_is_not_attributed_to_an_action(
+        self, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         events, _ = self.right(chain)
         error = await self.failure(chain, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
         assert error.difference is not None
         assert (error.difference.action_id, error.difference.position) == ("", -1)
-        assert "the step itself" in str(error)
+        assert str(error) == text_snapshot
 
     async def test_wrong_state_root_alone_is_reported_without_a_difference(self, chain: Chain) -> None:
         error = await self.failure(chain, state_root="1" * 64)

@@ -55,14 +55,14 @@ def rule_for(kind):
 
 
 @pytest.mark.slow
-async def test_tools_are_portable_and_accept_published_and_declared_field_names(tmp_path):
-    with pytest.warns(UserWarning, match="3d.unusable.* will never be called"):
+async def test_tools_are_portable_and_accept_published_and_declared_field_names(tmp_path, text_snapshot):
+    with pytest.warns(UserWarning, match=r"3d\.unusable"):
         world = world_with(tmp_path, ODD_RULES)
     async with playing(world) as call:
         for tool in (await call.client.list_tools()).tools:
             assert_portable(tool.input_schema)
             assert not tool.name[0].isdigit()
-        expected = 'odd answers ["north", 2, [{"a": 1}], null]'
+        expected = ' ["north", 2, [{"a": 1}], null]'
         assert (await call("odd_walk", way="north", grosse=2, bags_json='[{"a": 1}]')).endswith(expected)
         assert (await call("odd_walk", way="north", größe=2, bags=[{"a": 1}])).endswith(expected)
         assert "bags must be a list" in await call("odd_walk", way="north", grosse=2, bags_json="[1]")
@@ -73,32 +73,32 @@ async def test_tools_are_portable_and_accept_published_and_declared_field_names(
         assert [world.value(f"object/{name}")["data"] for name in ("text", "number")] == ["12", 12]
         for bad in ("NaN", "1.5", "1" * 30, r'"\ud800"', r'{"\ud800": 1}', "[" * 40 + "]" * 40, "[" * 600 + "]" * 600):
             assert (await call("object_create", object_id="bad", data_json=bad)).startswith("!"), bad
-        assert "not for models" in await call("object_create", object_id="record-1", data_json="1")
+        assert await call("object_create", object_id="record-1", data_json="1") == text_snapshot
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("pattern", "kind", "message"),
+    ("pattern", "kind"),
     [
-        ("trade.*", "agent.leave", "not for models"),
-        ("*", "agent.leave", "not for models"),
-        ("trade.*", "object.delete", "act takes only the kinds trade.*"),
+        ("trade.*", "agent.leave"),
+        ("*", "agent.leave"),
+        ("trade.*", "object.delete"),
     ],
 )
-async def test_act_tool_accepts_only_its_advertised_kinds(tmp_path, pattern, kind, message):
+async def test_act_tool_accepts_only_its_advertised_kinds(tmp_path, pattern, kind, text_snapshot):
     world = world_with(tmp_path, rule_for(pattern))
     async with playing(world) as call:
-        assert message in await call("act", kind=kind)
+        assert await call("act", kind=kind) == text_snapshot
     assert world.height == 1
 
 
 @pytest.mark.slow
 async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(tmp_path):
     async with playing(world_with(tmp_path, rule_for("act"))) as call:
-        assert (await call("act")).startswith("Done")
+        assert not (await call("act")).startswith("!")
 
 
-async def test_read_tool_hides_helpers_and_transcript_seals(tmp_path):
+async def test_read_tool_hides_helpers_and_transcript_seals(tmp_path, text_snapshot):
     world = World()
     (bob,) = world.agents(["bob"])
     async with world.connect(agent="admin", key=world._derive_signer("governance")) as helper:
@@ -113,22 +113,24 @@ async def test_read_tool_hides_helpers_and_transcript_seals(tmp_path):
         ]
         *rows, last = (await call("read", table="objects")).splitlines()
         assert [row.partition(":")[0] for row in rows] == [f'"stone-{number}"' for number in range(8)]
-        assert last.startswith("There are more")
+        assert last == text_snapshot
 
 
-async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_path, monkeypatch):
+async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_path, monkeypatch, text_snapshot):
     async def unreachable(*_):
         raise GatewayUnreachable("no answer")
 
     monkeypatch.setattr(mcp_server, "monotonic_ms", lambda: 0)
     limit = RateLimit(per_second=1, burst=3)
     async with playing(World(), refusals_as_results=True, record=tmp_path, limit=limit) as call:
-        assert (await call("object_delete", object_id="none")).startswith("Refused: ")
-        assert (await call("agent_move")).startswith("Refused: ")
+        refusals = [await call("object_delete", object_id="none"), await call("agent_move")]
         with monkeypatch.context() as patch:
             patch.setattr(MemoryGateway, "tip", unreachable)
-            assert (await call("look")).startswith("!Not done")
-        assert (await call("look")).startswith("Not done: you may call")
+            outage = await call("look")
+        rate_limited = await call("look")
+    answers = [*refusals, outage, rate_limited]
+    assert [answer.startswith("!") for answer in answers] == [False, False, True, False]
+    assert answers == text_snapshot
     lines = [json.loads(line) for line in (tmp_path / "ada.jsonl").read_text().splitlines()]
     assert [line["error"] for line in lines if "tool" in line] == [True, True, True]
 
@@ -165,30 +167,31 @@ async def running(monkeypatch):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-async def test_pause_is_reported_and_one_action_is_queued_until_it_ends(running, tmp_path, is_new):
+async def test_pause_is_reported_and_one_action_is_queued_until_it_ends(running, tmp_path, is_new, text_snapshot):
     world = World()
     world.agents([] if is_new else ["ada"])
     running.clear()
     async with asyncio.timeout(PATIENCE), playing(world, record=tmp_path) as call:
         seen = await call("look")
-        assert "The world is paused" in seen
-        assert ("your registration is waiting" in seen) == is_new
-        assert "paused. Your action is queued" in await call("agent_move", to=[1, 1])
-        assert "Not done: the world is paused" in await call("agent_move", to=[2, 2])
+        assert "paused" in seen
+        assert [seen, await call("agent_move", to=[1, 1]), await call("agent_move", to=[2, 2])] == text_snapshot
         running.set()
-        while "Your queued agent_move: Done" not in (seen := await call("wait", seconds=45)):
+        while "agent_move" not in (seen := await call("wait", seconds=45)):
             pass
         assert "paused" not in seen
+        assert "[1, 1]" in seen.partition("agent_move")[2], "the outcome of the queued action is reported"
     assert [event.payload["to"] for event in world.events("agent.moved")] == [[1, 1]]
     assert (await checked(world, tmp_path / "ada.jsonl")).items() >= {"actions": 1, "unsealed": 0}.items()
 
 
-async def test_server_stopped_during_a_pause_seals_its_transcript_at_the_next_start(running, tmp_path, caplog):
+async def test_server_stopped_during_a_pause_seals_its_transcript_at_the_next_start(
+    running, tmp_path, caplog, text_snapshot
+):
     world = World()
     async with asyncio.timeout(PATIENCE), playing(world, record=tmp_path) as call:
         running.clear()
         await call("agent_move", to=[1, 1])
-    assert "stopping while the world is paused" in caplog.text
+    assert [record.message for record in caplog.records if record.name == mcp_server.log.name] == text_snapshot
     running.set()
     async with playing(world, record=tmp_path):
         pass
@@ -209,7 +212,7 @@ async def test_handshake_does_not_wait_for_registration_and_a_late_failure_is_ra
 
     async def taken(*_):
         await running.wait()
-        raise Unauthorized("belongs to another key")
+        raise Unauthorized("taken")
 
     world = World()
     monkeypatch.setattr(MemoryGateway, "time", not_paused)
@@ -273,9 +276,10 @@ async def test_legacy_token_works_until_renewal_and_is_then_rejected_in_forks_to
 
 
 @pytest.mark.parametrize("port", [True, -1, "8000"])
-async def test_a_bad_port_is_refused_before_an_agent_is_registered(port):
+async def test_a_bad_port_is_refused_before_an_agent_is_registered(port, text_snapshot):
     world = World()
-    with pytest.raises(InvalidField, match="use 0 for a free port"):
+    with pytest.raises(InvalidField) as caught:
         async with playing(world, http=port):
             pass
+    assert str(caught.value) == text_snapshot
     assert world.height == 0

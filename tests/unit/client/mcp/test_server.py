@@ -49,7 +49,7 @@ async def checked(world, path):
 
 
 @pytest.mark.slow
-async def test_model_discovers_tools_acts_and_reads_the_results():
+async def test_model_discovers_tools_acts_and_reads_the_results(text_snapshot):
     world = World([TOWN])
     async with playing(world) as call:
         tools = {tool.name: tool for tool in (await call.client.list_tools()).tools}
@@ -59,57 +59,68 @@ async def test_model_discovers_tools_acts_and_reads_the_results():
         ]
         assert tools["town_sell"].input_schema["properties"]["price"]["maximum"] == 9999
         assert tools["town_sell"].description.startswith("Offers a piece")
-        assert (await call("look")).splitlines()[:2] == ['You are "ada" at [0, 0], in block 1.', "You are alone."]
-        assert await call("town_work") == 'Done, in block 2.\ntown answers "bread"'
-        assert await call("town_build") == '!Refused: "town refuses it: you have no wood"'
-        assert "refused" not in await call("look"), "it is said once"
+        assert (await call("look")).splitlines()[:2] == text_snapshot
+        assert (worked := await call("town_work")).endswith('"bread"')
+        assert worked == text_snapshot
+        assert "you have no wood" in (refused := await call("town_build"))
+        assert refused == text_snapshot
+        assert "you have no wood" not in await call("look"), "it is said once"
         await call("town_sell", goods="bread", price=12)
         assert await call("read", table="town.offers", begins="bread/") == '"bread/0012/ada": 1'
-        assert await call("read", table="town.offers", begins="wool/") == "There is none."
+        assert await call("read", table="town.offers", begins="wool/") == text_snapshot
         assert await call("read", table="town", begins="c") == 'town: {"chest": 0}'
         waiting = asyncio.create_task(call("wait", seconds=45))
         world.agent("bob").act("town.buy", goods="bread", most=20)
         seen = await waiting
-        assert 'Nearest of 1 others: "bob" at [2, 0].' in seen
+        assert seen.splitlines()[1] == text_snapshot
+        assert '"bob" at [2, 0]' in seen
         assert '"gold": 112' in seen
         assert '"town.sold"' in seen
         assert "town.sold" not in await call("look")
-        assert '"ada" wrote to "bob": "thanks"' in await call("speak", to="bob", text="thanks")
+        assert (await call("speak", to="bob", text="thanks")).splitlines()[-1] == text_snapshot
 
 
 @pytest.mark.parametrize(
-    ("tool", "arguments", "says"),
+    ("tool", "arguments", "token"),
     [
-        ("town_sell", {"goods": "bread", "price": 0}, "price must be a whole number from 1 to 9999, not 0"),
-        ("town_sell", {"goods": "bread", "price": 1.5}, "price"),
-        ("agent_move", {"to": "north"}, "to"),
-        ("look", {"self": 1}, "look has no self"),
-        ("wait", {"seconds": 600}, "from 1 to 45"),
-        ("read", {"table": "secrets"}, "one of agents, objects, town."),
-        ("speak", {"to": "ada"}, "speak needs text"),
-        ("speak", {"to": "The Mayor", "text": "hi"}, "lower-case letters"),
-        ("speak", {"to": "ada", "text": "ä" * 600}, "text: 1203 bytes exceed"),
-        ("fly", {}, "there is no tool fly; there are look"),
-        ("object_update", {"object_id": "record-1", "data": 1}, "not for models"),
+        pytest.param("town_sell", {"goods": "bread", "price": 0}, "9999", id="below-minimum"),
+        pytest.param("town_sell", {"goods": "bread", "price": 1.5}, "price", id="fraction"),
+        pytest.param("agent_move", {"to": "north"}, "to", id="wrong-type"),
+        pytest.param("look", {"self": 1}, "self", id="unknown-field"),
+        pytest.param("wait", {"seconds": 600}, "45", id="above-maximum"),
+        pytest.param("read", {"table": "secrets"}, "agents, objects, town.", id="unknown-table"),
+        pytest.param("speak", {"to": "ada"}, "text", id="missing-field"),
+        pytest.param("speak", {"to": "The Mayor", "text": "hi"}, "to", id="invalid-id"),
+        pytest.param("speak", {"to": "ada", "text": "ä" * 600}, "1203", id="too-large"),
+        pytest.param("fly", {}, "fly", id="unknown-tool"),
+        pytest.param("object_update", {"object_id": "record-1", "data": 1}, "models", id="transcript-seal"),
     ],
 )
-async def test_invalid_tool_call_returns_an_error_and_is_not_submitted(tool, arguments, says):
+async def test_invalid_tool_call_returns_an_error_and_is_not_submitted(tool, arguments, token, text_snapshot):
     world = World([TOWN])
     async with playing(world) as call:
         answer = await call(tool, **arguments)
     assert answer.startswith("!")
-    assert says in answer
+    assert token in answer
+    assert answer == text_snapshot
     assert world.height == 1
+
+
+async def test_instructions_and_built_in_tool_descriptions(text_snapshot):
+    async with playing(World()) as call:
+        tools = (await call.client.list_tools()).tools
+        assert call.client.instructions == text_snapshot
+    assert {tool.name: tool.description for tool in tools[:4]} == text_snapshot
 
 
 async def test_integral_float_is_accepted_as_an_integer():
     async with playing(World()) as call:
-        assert (await call("agent_move", to=[3.0, -4.0])).endswith('"ada" moved to [3, -4]')
+        assert (await call("agent_move", to=[3.0, -4.0])).endswith(" [3, -4]")
         assert "float" in await call("object_create", object_id="star", data=1e17), "which has lost digits"
 
 
 @pytest.mark.slow
-async def test_wildcard_kinds_share_the_act_tool_and_tool_names_are_unique(tmp_path):
+async def test_wildcard_kinds_share_the_act_tool_and_tool_names_are_unique(tmp_path, text_snapshot):
     rules = "from agentworld import on\n" + "".join(
         f'@on("{kind}")\ndef rule{number}(state, action):\n    return {number}\n'
         for number, kind in enumerate(["a.b_c", "a.b.c", "look", "trade.*"])
@@ -119,8 +130,8 @@ async def test_wildcard_kinds_share_the_act_tool_and_tool_names_are_unique(tmp_p
         names = [tool.name for tool in (await call.client.list_tools()).tools]
         answers = [(await call(name))[-1] for name in names[-3:]]
         assert sorted(answers) == ["0", "1", "2"]
-        assert (await call("act", kind="trade.swap", payload={"x": 1})).endswith("odd answers 3")
-        assert "not for models" in await call("act", kind="proposal.approve")
+        assert (await call("act", kind="trade.swap", payload={"x": 1})).endswith(" 3")
+        assert await call("act", kind="proposal.approve") == text_snapshot
 
 
 TEXTS = st.text(st.characters(codec="utf-8") | st.sampled_from('"\\\n\u2028\x85<”＂'), max_size=300)
@@ -176,7 +187,7 @@ async def test_look_output_does_not_grow_with_the_population():
 
 
 @pytest.mark.parametrize("rules", [1, 3])
-async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fills(rules, monkeypatch):
+async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fills(rules, monkeypatch, text_snapshot):
     monkeypatch.setattr(worlds, "NEW_WORLD", replace(worlds.NEW_WORLD, rules=rules))
     world = World()
     _, bob = world.agents(["ada", "bob"])
@@ -184,7 +195,7 @@ async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fil
     async with playing(world) as call:
         seen = await call("look")
     assert re.findall(r'"m(\d)"', seen) == ["0", "1", "2"]
-    assert "2 more messages wait" in seen
+    assert seen.splitlines()[-1] == text_snapshot
     async with playing(world) as call:
         assert re.findall(r'"m(\d)"', await call("wait")) == ["3", "4"]
         for _ in range(6):  # the model does not call look during this loop
@@ -197,7 +208,9 @@ async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fil
             else:
                 await call("agent_move", to=[0, 0])  # ensures that the server has seen the messages
         assert rules == 1 or len(world.events("mailbox.cleared")) == 2, "only what was read is cleared"
-        assert f"{600 - MAX_UNREAD_MESSAGES} old messages are gone unread." in await call("look")
+        lines = (await call("look")).splitlines()
+        (dropped,) = (line for line in lines if line.startswith(f"{600 - MAX_UNREAD_MESSAGES} "))
+        assert dropped == text_snapshot
     assert not world.events("action.rejected")
 
 
@@ -234,19 +247,20 @@ async def test_tool_calls_are_rate_limited(monkeypatch):
     now = [0]
     monkeypatch.setattr(mcp_server, "monotonic_ms", lambda: now[0])
     async with playing(World(), limit=RateLimit(per_second=1, burst=2)) as call:
-        assert [(await call("look"))[0] for _ in range(3)] == ["Y", "Y", "!"]
+        assert [(await call("look")).startswith("!") for _ in range(3)] == [False, False, True]
         now[0] += 1000
-        assert (await call("look")).startswith("You are")
+        assert '"ada"' in await call("look")
 
 
-async def test_transcript_records_tool_calls_and_resumes_after_a_crash(tmp_path):
+async def test_transcript_records_tool_calls_and_resumes_after_a_crash(tmp_path, text_snapshot):
     world, path = World([TOWN]), tmp_path / "ada.jsonl"
     async with playing(world, record=tmp_path, model="small") as call:
         await call.client.list_tools()
         answers = [await call("look"), await call("town_work"), await call("town_build")]
-        with pytest.raises(InvalidField, match="another program"):
+        with pytest.raises(InvalidField) as caught:
             async with playing(world, record=tmp_path):
                 pass
+        assert str(caught.value) == text_snapshot
     first, tools, *calls = map(json.loads, path.read_text().splitlines())
     assert (first["model"], tools["tools"][0]["name"]) == ("small", "look")
     assert ["!" * line["error"] + line["answer"] for line in calls] == answers
@@ -262,15 +276,16 @@ async def test_transcript_records_tool_calls_and_resumes_after_a_crash(tmp_path)
         await checked(world.fork("other"), path)
 
 
-async def test_modified_transcript_is_detected_and_not_sealed_again(tmp_path):
+async def test_modified_transcript_is_detected_and_not_sealed_again(tmp_path, text_snapshot):
     world, path = World([TOWN]), tmp_path / "ada.jsonl"
     async with playing(world, record=tmp_path) as call:
         await call("town_work")
     true = path.read_text()
     for text in (true.replace("bread", "gold"), true[: true.rindex("\n", 0, -1) + 1]):
         path.write_text(text)
-        with pytest.raises(HashMismatch, match="lines are not those"):
+        with pytest.raises(HashMismatch) as caught:
             await checked(world, path)
+        assert str(caught.value) == text_snapshot
         with pytest.raises(HashMismatch):
             async with playing(world, record=tmp_path):
                 pass
@@ -279,18 +294,22 @@ async def test_modified_transcript_is_detected_and_not_sealed_again(tmp_path):
         path.write_text(text)
         data = {"lines": text.count("\n"), "hash": content_id(text.encode())}
         world.agent("ada").act("object.update", object_id=json.loads(true.splitlines()[0])["object"], data=data)
-        with pytest.raises(HashMismatch, match="has no such action"):
+        with pytest.raises(HashMismatch) as caught:
             await checked(world, path)
+        assert str(caught.value) == text_snapshot
     for text in ("", "hello\n", "[]\n", true.partition("\n")[2], true.replace("record-", "other-")):
         path.write_text(text)
-        with pytest.raises(HashMismatch, match=r"record of `agentworld mcp`|no hash of this record"):
+        with pytest.raises(HashMismatch) as caught:
             await checked(world, path)
-    with pytest.raises(InvalidField, match="name a folder, which gets a file for each agent"):
+        assert str(caught.value) == text_snapshot
+    with pytest.raises(InvalidField) as caught:
         async with playing(world, record=path):
             pass
+    assert caught.value.field == "record"
+    assert caught.value.remedy == text_snapshot
 
 
 def test_example_in_the_manual_runs(monkeypatch, capsys):
     monkeypatch.chdir(TOWN.parents[2])
     exec(Path("docs/guides/llm-agents.md").read_text().partition("```python\n")[2].partition("```")[0], {})
-    assert 'town answers "bread"' in capsys.readouterr().out
+    assert re.search(r'town \w+ "bread"', capsys.readouterr().out)

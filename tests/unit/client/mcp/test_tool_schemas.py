@@ -92,7 +92,7 @@ def test_every_declarable_schema_is_portable_and_carries_every_valid_payload(see
 
         arguments = {}
         for (name, field), value in zip(portable.published["properties"].items(), payload.values(), strict=False):
-            is_json = "JSON value in a string" in field.get("description", "")
+            is_json = "JSON" in field.get("description", "")
             arguments[name] = json.dumps(value) if is_json else value
         if "additionalProperties" not in declared:
             payload["undeclared"] = random_value(rng)
@@ -137,16 +137,18 @@ def test_common_argument_shortcuts_of_models_are_accepted(arguments, payload):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "message"),
+    ("arguments", "field"),
     [
-        ({"note_json": '{"on": tru'}, "note_json is not valid JSON"),
-        ({"note_json": "[" * 100_000}, "note_json is not valid JSON"),
-        ({"prices_json": "cheap"}, "prices_json is not valid JSON"),
-        ({"payload_json": "[1]"}, "payload_json must hold a JSON object"),
-        ({"note": 1, "note_json": "2"}, "note is given twice"),
-        ({"count": 1, "payload_json": '{"count": 2}'}, "count is given twice"),
+        pytest.param({"note_json": '{"on": tru'}, "note_json", id="truncated"),
+        pytest.param({"note_json": "[" * 100_000}, "note_json", id="too-deep"),
+        pytest.param({"prices_json": "cheap"}, "prices_json", id="plain-text"),
+        pytest.param({"payload_json": "[1]"}, "payload_json", id="not-an-object"),
+        pytest.param({"note": 1, "note_json": "2"}, "note", id="both-names"),
+        pytest.param({"count": 1, "payload_json": '{"count": 2}'}, "count", id="also-in-payload"),
     ],
 )
-def test_bad_json_is_refused(arguments, message):
-    with pytest.raises(ActionNotTaken, match=message):
+def test_bad_json_is_refused(arguments, field, text_snapshot):
+    with pytest.raises(ActionNotTaken, match=field) as caught:
         PortableSchema(SHOP).decode(arguments)
+    assert caught.value.code == "invalid_field"
+    assert caught.value.message.partition(":")[0] == text_snapshot  # the rest is the text of the JSON parser

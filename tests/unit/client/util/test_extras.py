@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.extras import libp2p_notice, native_notice, need_extra
 from agentworld_core import native
@@ -39,7 +40,8 @@ def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
         monkeypatch.syspath_prepend(environment)
         with pytest.raises(SystemExit) as end:
             need_extra("node", "no_such_module")
-        return str(end.value).partition("install them")[2]
+        assert "no_such_module" in str(end.value)
+        return str(end.value)
 
     return say
 
@@ -64,11 +66,15 @@ def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
     ],
 )
 def test_extra_is_installed_from_the_original_source(source: Any, command: str, advice: Advice) -> None:
-    assert advice(source) == f": pip install {command}"
+    assert advice(source).endswith(f": pip install {command}")
 
 
-def test_advice_without_a_recorded_source_uses_a_checkout_and_not_an_index(advice: Advice) -> None:
-    assert advice() == ', in a checkout of agent-world: pip install ".[node]"'
+def test_advice_without_a_recorded_source_uses_a_checkout_and_not_an_index(
+    advice: Advice, text_snapshot: SnapshotAssertion
+) -> None:
+    message = advice()
+    assert message.endswith(': pip install ".[node]"')
+    assert message == text_snapshot
 
 
 def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(
@@ -78,15 +84,15 @@ def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
     project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text())["project"]
     _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
-    command = shlex.split(libp2p_notice().partition("install it: ")[2])
+    command = shlex.split(libp2p_notice().partition(": ")[2])
     assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
 
 
 def test_missing_rust_extension_is_reported_with_an_install_command(
-    advice: Advice, monkeypatch: pytest.MonkeyPatch
+    advice: Advice, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setattr(native, "why_unused", "is missing")
-    assert native_notice().startswith("agent-world-native is missing, ")
+    assert native_notice() == text_snapshot
     assert native_notice().endswith(": pip install --force-reinstall ./native")
     monkeypatch.setattr(native, "why_unused", "")
     assert native_notice() == ""
@@ -94,18 +100,18 @@ def test_missing_rust_extension_is_reported_with_an_install_command(
 
 def test_pipx_environment_gets_a_pipx_command(advice: Advice) -> None:
     Path(sys.prefix, "pipx_metadata.json").write_text("{}")
-    assert advice() == ', in a checkout of agent-world: pipx runpip agent-world install ".[node]"'
+    assert advice().endswith(': pipx runpip agent-world install ".[node]"')
 
 
 def test_python_m_pip_is_used_if_the_environments_pip_is_not_on_the_path(
     advice: Advice, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert advice() == f', in a checkout of agent-world: {sys.prefix}/bin/python -m pip install ".[node]"'
+    assert advice().endswith(f': {sys.prefix}/bin/python -m pip install ".[node]"')
 
 
 @pytest.mark.slow
 def test_uv_environment_without_pip_gets_a_uv_command(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
     Path(sys.prefix, "bin", "pip").rename(Path(sys.prefix, "bin", "uv"))
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None)
-    assert advice() == f', in a checkout of agent-world: uv pip install --python {sys.prefix}/bin/python ".[node]"'
+    assert advice().endswith(f': uv pip install --python {sys.prefix}/bin/python ".[node]"')

@@ -8,16 +8,16 @@ import logging
 import socket
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.os_errors import LoopErrorHandler, reason_of, system_refused
 
 
-def test_os_error_message_has_its_cause_path_and_remedy() -> None:
+def test_os_error_message_has_its_cause_path_and_remedy(text_snapshot: SnapshotAssertion) -> None:
     error = PermissionError(errno.EACCES, "Permission denied", "/data/log")
-    assert (
-        str(system_refused(error))
-        == "path: Permission denied (got '/data/log'); give the user who runs this the right to it"
-    )
+    refused = system_refused(error)
+    assert (refused.field, refused.message, refused.value) == ("path", "Permission denied", "/data/log")
+    assert refused.remedy == text_snapshot
     assert reason_of(OSError(errno.EADDRINUSE, "error while attempting to bind")) == "Address already in use"
     assert reason_of(socket.gaierror(-2, "Name or service not known")) == "Name or service not known"
 
@@ -32,8 +32,8 @@ async def test_loop_handler_logs_repeated_os_errors_once_and_ignores_client_disc
             full = OSError(errno.EMFILE, "Too many open files")
             errors.handle(loop, {"message": "accept", "exception": full})
             errors.handle(loop, {"message": "write", "exception": ConnectionResetError()})
-        assert [record.getMessage() for record in caplog.records] == [
-            "accept: Too many open files; raise the limit of open files (ulimit -n)"
-        ]
+        (message,) = caplog.messages
+        assert message.startswith("accept: Too many open files; ")
+        assert "ulimit -n" in message
         errors.handle(loop, {"message": "a task failed", "exception": ValueError("nobody thought of it")})
     assert "nobody thought of it" in caplog.text

@@ -10,6 +10,7 @@ from typing import Any
 
 import pyrage
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest, unseal
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
@@ -41,7 +42,7 @@ def kept() -> KeyBackup:
     )
 
 
-def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup) -> None:
+def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup, text_snapshot: SnapshotAssertion) -> None:
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert sealed.name.startswith("000000000000005-")
     found = unseal(base64.b64decode(sealed.data), f"# created: 2026\n{PERSON}\n")
@@ -49,10 +50,15 @@ def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup) -> None:
     assert found.keys["aurora-0"].signers[2].seed == NEW.seed
     assert found.identities["aurora-0"].seed == IDENTITY.seed
     assert found.manifests == kept.manifests
-    with pytest.raises(InvalidField, match="does not open the keys of this world; name the file that"):
+    with pytest.raises(InvalidField) as caught:
         unseal(base64.b64decode(sealed.data), str(OTHER))
-    with pytest.raises(InvalidField, match="holds no private key of age"):
+    assert "--identity" in str(caught.value)
+    assert "age-keygen" in str(caught.value)
+    assert str(caught.value) == text_snapshot
+    with pytest.raises(InvalidField) as caught:
         unseal(base64.b64decode(sealed.data), "age1nothing")
+    assert "--identity" in str(caught.value)
+    assert str(caught.value) == text_snapshot
 
 
 def test_backup_is_encrypted_again_only_if_its_content_or_recipients_change(kept: KeyBackup) -> None:
@@ -71,7 +77,7 @@ def test_backup_in_a_newer_format_is_rejected(kept: KeyBackup) -> None:
 
 def test_missing_pyrage_is_reported_with_the_install_command(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    with pytest.raises(NotAvailable, match=r"is not installed; .*pip install pyrage"):
+    with pytest.raises(NotAvailable, match="pip install pyrage"):
         seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
 
 

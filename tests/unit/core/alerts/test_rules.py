@@ -27,7 +27,7 @@ def comparison(**members):
     return comparison_findings("a", 1000, AlertsSpec(), **{"rejected": [], "diverged": [], **members})
 
 
-def test_revocation_comparison_lists_critical_findings_first():
+def test_revocation_comparison_lists_critical_findings_first(text_snapshot):
     found = comparison(diverged=["b", "c"], rejected=["d"], silent=["e"])
     assert [(item.severity, item.code, item.node_id) for item in found] == [
         (CRITICAL, "reconcile_rejected", "d"),
@@ -35,7 +35,7 @@ def test_revocation_comparison_lists_critical_findings_first():
         (WARN, "reconcile_diverged", "c"),
         (WARN, "reconcile_silent", "e"),
     ]
-    assert found[1].message == "b did not know the same revoked keys as a"
+    assert [item.message for item in found] == text_snapshot
 
 
 def test_counts_below_the_thresholds_produce_no_findings():

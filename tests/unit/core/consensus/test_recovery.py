@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import (
@@ -143,10 +144,11 @@ def test_report_of_votes_that_the_validator_never_signed_is_rejected(wrong: Vote
         verify_report(VoteReport(1, True, (wrong,), ()), "a", lambda _height: FOUR)
 
 
-def test_report_of_a_vote_from_an_ended_epoch_is_rejected() -> None:
+def test_report_of_a_vote_from_an_ended_epoch_is_rejected(text_snapshot: SnapshotAssertion) -> None:
     report = VoteReport(HEIGHT, True, (vote("a", R(1, 0), PREVOTE, None, height=HEIGHT),), ())
-    with pytest.raises(AgentWorldError, match="at this height"):
+    with pytest.raises(AgentWorldError, match=r"^key_id: ") as caught:
         verify_report(report, "a", lambda _height: replace(FOUR, epoch=FOUR.epoch + 1))
+    assert str(caught.value) == text_snapshot
 
 
 def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay() -> None:

@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus import status as words
 from agentworld_core.consensus.events import BlockBuilt, HeightStarted, LeaseObserved
@@ -38,49 +39,35 @@ def state_and_message(bench: Bench, **changes: Any) -> tuple[str, str]:
     return found.state, found.message
 
 
-def test_local_problems_take_precedence_over_the_consensus_state() -> None:
+def test_local_problems_take_precedence_over_the_consensus_state(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
-    assert state_and_message(bench, failure="the log is damaged") == (
-        words.NODE_FAILED,
-        "this node cannot go on until it is started again: the log is damaged",
-    )
+    assert state_and_message(bench, failure="the log is damaged") == (words.NODE_FAILED, text_snapshot)
     full = words.WriteProblem(state=words.STORAGE_FULL, cause="the disk is full", remedy="free space")
-    assert state_and_message(bench, write_problem=full) == (
-        words.STORAGE_FULL,
-        "this node writes no blocks: the disk is full; free space",
-    )
-    assert state_and_message(bench, behind="12 blocks behind") == (
-        words.CATCHING_UP,
-        "this node is not at the head (12 blocks behind); ask another one",
-    )
+    assert state_and_message(bench, write_problem=full) == (words.STORAGE_FULL, text_snapshot)
+    assert state_and_message(bench, behind="12 blocks behind") == (words.CATCHING_UP, text_snapshot)
     assert verdict(ConsensusSnapshot(view=None)).state == words.STARTING
     assert verdict_of(bench, write_problem=full).stalled, "a full disk is no matter of time"
 
 
-def test_clock_skew_is_reported_instead_of_missing_votes() -> None:
+def test_clock_skew_is_reported_instead_of_missing_votes(text_snapshot: SnapshotAssertion) -> None:
     state, message = state_and_message(Bench(), ahead="c", waited_ms=10 * STALLED_MS)
     assert state == words.CLOCKS_DIFFER
-    assert message.startswith("the block of c is ahead of this node's clock")
+    assert message == text_snapshot
 
 
-def test_node_without_work_is_idle_and_never_stalled() -> None:
+def test_node_without_work_is_idle_and_never_stalled(text_snapshot: SnapshotAssertion) -> None:
     found = verdict_of(Bench(work=False), waited_ms=10 * STALLED_MS)
-    assert found == ProgressVerdict(state=words.IDLE, message="idle: no actions wait")
+    assert found == ProgressVerdict(state=words.IDLE, message=found.message)
+    assert found.message == text_snapshot
 
 
-def test_too_few_connected_validators_are_reported_as_no_quorum() -> None:
-    assert state_and_message(Bench(), connected=("a", "b")) == (
-        words.NO_QUORUM,
-        "2 of 4 validators are in touch and 3 are needed: no c, d",
-    )
+def test_too_few_connected_validators_are_reported_as_no_quorum(text_snapshot: SnapshotAssertion) -> None:
+    assert state_and_message(Bench(), connected=("a", "b")) == (words.NO_QUORUM, text_snapshot)
 
 
-def test_missing_quorum_is_reported_by_weight_if_weights_differ() -> None:
+def test_missing_quorum_is_reported_by_weight_if_weights_differ(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(directory=first_directory({"a": 1, "b": 1, "c": 1, "d": 10}))
-    assert state_and_message(bench, connected=("a", "b", "c")) == (
-        words.NO_QUORUM,
-        "weight 3 of 13 is in touch and 9 is needed: no d",
-    )
+    assert state_and_message(bench, connected=("a", "b", "c")) == (words.NO_QUORUM, text_snapshot)
 
 
 def test_validator_that_has_voted_is_considered_reachable() -> None:
@@ -91,164 +78,125 @@ def test_validator_that_has_voted_is_considered_reachable() -> None:
     assert verdict_of(bench, connected=("a",)).state != words.NO_QUORUM
 
 
-def test_free_lease_and_unreachable_lease_store_are_reported() -> None:
+def test_free_lease_and_unreachable_lease_store_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(holder=None)
     free = LeaseObservation(holder=None, term=0)
-    assert state_and_message(bench, lease=free) == (words.NO_WRITER, "no validator holds the writer lease")
+    assert state_and_message(bench, lease=free) == (words.NO_WRITER, text_snapshot)
     silent = dataclasses.replace(free, answers=False)
-    assert state_and_message(bench, lease=silent) == (
-        words.LEASE_UNREACHABLE,
-        "the store of the writer lease does not answer this node",
-    )
+    assert state_and_message(bench, lease=silent) == (words.LEASE_UNREACHABLE, text_snapshot)
 
 
-def test_unreachable_or_unresponsive_sequencer_is_reported() -> None:
+def test_unreachable_or_unresponsive_sequencer_is_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
-    assert state_and_message(bench, connected=("a", "c", "d")) == (
-        words.WRITER_AWAY,
-        "b has the turn to propose and is not in touch with this node",
-    )
-    assert state_and_message(bench) == (words.NO_PROPOSAL, "waits for the proposal of b")
+    assert state_and_message(bench, connected=("a", "c", "d")) == (words.WRITER_AWAY, text_snapshot)
+    waiting = state_and_message(bench)
+    assert waiting == (words.NO_PROPOSAL, text_snapshot)
     bench.fire("propose")
-    assert state_and_message(bench) == (words.NO_PROPOSAL, "waits for the proposal of b"), (
-        "the step is no reason of its own"
-    )
+    assert state_and_message(bench) == waiting, "the step is no reason of its own"
     bench.hear(*(vote(name, FIRST, PREVOTE, None) for name in "cd"))
     bench.hear(*(vote(name, FIRST, PRECOMMIT, None) for name in "cd"))
     bench.fire("precommit")
-    assert state_and_message(bench) == (words.NO_PROPOSAL, "waits for the proposal of b"), "neither is the attempt"
+    assert state_and_message(bench) == waiting, "neither is the attempt"
 
 
-def test_round_robin_is_reported_after_the_attempts_of_the_sequencer() -> None:
+def test_round_robin_is_reported_after_the_attempts_of_the_sequencer(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
     for attempt in range(SEQUENCER_ATTEMPTS + 2):
         bench.hear(*(vote(name, R(1, attempt), phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
         bench.fire("precommit")
     held = LeaseObservation(holder="b", term=1, expires_in_ms=9000)
     free = dataclasses.replace(held, holder=None, expires_in_ms=None)
-    for lease, state, cause in (
-        (held, words.NO_PROPOSAL, "nothing came of the writer's attempts"),
-        (free, words.NO_WRITER, "no validator holds the writer lease"),
-        (
-            dataclasses.replace(free, answers=False),
-            words.LEASE_UNREACHABLE,
-            "the store of the writer lease does not answer this node",
-        ),
+    for lease, state in (
+        (held, words.NO_PROPOSAL),
+        (free, words.NO_WRITER),
+        (dataclasses.replace(free, answers=False), words.LEASE_UNREACHABLE),
     ):
-        assert state_and_message(bench, lease=lease) == (state, f"{cause}; the validators propose in turn")
+        assert state_and_message(bench, lease=lease) == (state, text_snapshot)
 
 
-def test_lease_held_by_a_non_member_is_reported() -> None:
+def test_lease_held_by_a_non_member_is_reported(text_snapshot: SnapshotAssertion) -> None:
     stranger = LeaseObservation(holder="somebody", term=7, expires_in_ms=9000)
-    assert state_and_message(Bench(holder="somebody"), lease=stranger) == (
-        words.UNKNOWN_WRITER,
-        "the writer lease names somebody, which is no validator; one takes it once it has expired",
-    )
+    assert state_and_message(Bench(holder="somebody"), lease=stranger) == (words.UNKNOWN_WRITER, text_snapshot)
 
 
-def test_node_that_cannot_read_the_lease_waits_for_the_sequencer() -> None:
+def test_node_that_cannot_read_the_lease_waits_for_the_sequencer(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(own=None, holder=None)
-    assert state_and_message(bench, lease=None) == (words.NO_PROPOSAL, "waits for the proposal of the writer")
+    assert state_and_message(bench, lease=None) == (words.NO_PROPOSAL, text_snapshot)
 
 
-def test_leaseless_node_waits_for_the_current_proposer() -> None:
+def test_leaseless_node_waits_for_the_current_proposer(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(leaseless=True, holder=None)
     turn = bench.engine.view()
     assert turn is not None
-    assert state_and_message(bench, lease=None, leaseless=True) == (
-        words.NO_PROPOSAL,
-        f"waits for the proposal of {turn.proposer}",
-    )
+    state, message = state_and_message(bench, lease=None, leaseless=True)
+    assert (state, message.split()[-1]) == (words.NO_PROPOSAL, turn.proposer)
+    assert message == text_snapshot
 
 
-def test_proposer_reports_building_and_then_its_own_timeout() -> None:
+def test_proposer_reports_building_and_then_its_own_timeout(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(holder="a", auto=False)
-    assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (
-        words.BUILDING,
-        "this node builds the next block",
-    )
+    assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (words.BUILDING, text_snapshot)
     bench.fire("propose")
-    assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (
-        words.NO_PROPOSAL,
-        "this node had no block in time; the next attempt follows",
-    )
+    assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (words.NO_PROPOSAL, text_snapshot)
 
 
-def test_waiting_for_the_block_interval_is_reported() -> None:
+def test_waiting_for_the_block_interval_is_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(block_interval_ms=5000)
     bench.now_ms = 1
     bench.start_height(2)
-    assert state_and_message(bench) == (words.PACING, "the next block waits for the block interval to pass")
+    assert state_and_message(bench) == (words.PACING, text_snapshot)
 
 
-def test_executing_and_rejecting_a_block_are_reported() -> None:
+def test_executing_and_rejecting_a_block_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(auto=False)
     body = proposal("b", FIRST)
     bench.propose(body)
-    assert state_and_message(bench) == (words.JUDGING, "this node executes the block of b")
+    assert state_and_message(bench) == (words.JUDGING, text_snapshot)
     wrong = Bench(valid=lambda _: False)
     wrong.propose(body)
-    assert state_and_message(wrong) == (words.BLOCK_REFUSED, "this node found the block of b wrong and votes for none")
+    assert state_and_message(wrong) == (words.BLOCK_REFUSED, text_snapshot)
 
 
-def test_validators_with_missing_votes_are_listed() -> None:
+def test_validators_with_missing_votes_are_listed(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
-    assert state_and_message(bench) == (
-        words.PREVOTES,
-        "waits for 2 more of 3 votes of the first phase (prevotes): b, c, d missing",
-    )
+    assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
     bench.hear(vote("b", FIRST, PREVOTE, body), vote("c", FIRST, PREVOTE, body))
-    assert state_and_message(bench) == (
-        words.PRECOMMITS,
-        "waits for 2 more of 3 votes of the second phase (precommits): b, c, d missing",
-    )
+    assert state_and_message(bench) == (words.PRECOMMITS, text_snapshot)
     bench.hear(vote("b", FIRST, PRECOMMIT, body))
-    assert state_and_message(bench) == (
-        words.PRECOMMITS,
-        "waits for 1 more of 3 votes of the second phase (precommits): c, d missing",
-    )
+    assert state_and_message(bench) == (words.PRECOMMITS, text_snapshot)
     bench.hear(vote("c", FIRST, PRECOMMIT, body))
-    assert state_and_message(bench) == (words.COMMITTING, "height 1 is decided and is being written")
+    assert state_and_message(bench) == (words.COMMITTING, text_snapshot)
 
 
-def test_missing_votes_are_reported_by_weight_if_weights_differ() -> None:
+def test_missing_votes_are_reported_by_weight_if_weights_differ(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(directory=first_directory({"a": 2, "b": 2, "c": 2, "d": 3}))
     bench.propose(proposal("b", FIRST))
-    assert state_and_message(bench) == (
-        words.PREVOTES,
-        "waits for weight 5 more of 7 votes of the first phase (prevotes): b, c, d missing",
-    )
+    assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
 
 
-def test_split_votes_are_reported() -> None:
+def test_split_votes_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
     bench.hear(vote("b", FIRST, PREVOTE, None), vote("c", FIRST, PREVOTE, None))
-    assert state_and_message(bench) == (
-        words.SPLIT_VOTES,
-        "the validators have voted for different blocks (prevotes); the next attempt follows",
-    )
+    assert state_and_message(bench) == (words.SPLIT_VOTES, text_snapshot)
     other = Bench()
     other.propose(body)
     other.hear(*(vote(name, FIRST, PREVOTE, body) for name in "bc"))
     other.hear(*(vote(name, FIRST, PRECOMMIT, None) for name in "bc"))
-    assert state_and_message(other) == (
-        words.SPLIT_VOTES,
-        "the validators have voted for different blocks (precommits); the next attempt follows",
-    )
+    assert state_and_message(other) == (words.SPLIT_VOTES, text_snapshot)
 
 
-def test_fetching_a_decided_block_is_reported() -> None:
+def test_fetching_a_decided_block_is_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
     body = proposal("b", FIRST)
     bench.hear(*(vote(name, FIRST, PRECOMMIT, body) for name in "bcd"))
-    assert state_and_message(bench) == (words.FETCHING_BLOCK, "height 1 is decided; this node fetches its block")
+    assert state_and_message(bench) == (words.FETCHING_BLOCK, text_snapshot)
 
 
-def test_observer_reports_the_votes_of_the_validators() -> None:
+def test_observer_reports_the_votes_of_the_validators(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(own=None)
     body = proposal("b", FIRST)
     bench.propose(body)
@@ -256,10 +204,7 @@ def test_observer_reports_the_votes_of_the_validators() -> None:
     view = bench.engine.view()
     assert view is not None
     assert (view.own_id, view.step, view.active) == (None, "", True)
-    assert state_and_message(bench) == (
-        words.PREVOTES,
-        "waits for 1 more of 3 votes of the first phase (prevotes): a, d missing",
-    )
+    assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
 
 
 def test_view_shows_the_round_lock_proposer_and_ballots() -> None:
@@ -303,9 +248,9 @@ def test_view_does_not_change_when_the_engine_advances() -> None:
 
 
 class TestWorldVerdict:
-    IDLE = ProgressVerdict(state=words.IDLE, message="idle: no actions wait")
+    IDLE = ProgressVerdict(state=words.IDLE, message="idle")
     BUSY = ProgressVerdict(state=words.PREVOTES, message="waits")
-    STUCK = ProgressVerdict(state=words.NO_WRITER, message="no validator holds the writer lease", stalled=True)
+    STUCK = ProgressVerdict(state=words.NO_WRITER, message="no leader", stalled=True)
     CUT_OFF = ProgressVerdict(state=words.NO_QUORUM, message="1 of 4", stalled=True)
 
     def test_no_reports_give_no_verdict(self) -> None:
@@ -316,9 +261,12 @@ class TestWorldVerdict:
         reports = [(5, "a", self.IDLE), (5, "b", self.IDLE), (5, "c", self.CUT_OFF)]
         assert world_verdict(reversed(reports) if turned else reports) == self.IDLE
 
-    def test_only_nodes_at_the_greatest_height_are_considered(self) -> None:
+    def test_only_nodes_at_the_greatest_height_are_considered(self, text_snapshot: SnapshotAssertion) -> None:
         reports = [(6, "a", self.BUSY), (5, "b", self.STUCK), (5, "c", self.STUCK)]
-        assert world_verdict(reports) == ProgressVerdict(state=words.MOVING, message="blocks are being decided")
+        found = world_verdict(reports)
+        assert found is not None
+        assert found == ProgressVerdict(state=words.MOVING, message=found.message)
+        assert found.message == text_snapshot
 
     def test_most_frequent_stall_reason_is_reported(self) -> None:
         other = dataclasses.replace(self.CUT_OFF, message="2 of 4")

@@ -7,6 +7,7 @@ import itertools
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import StateMismatch
 from agentworld_core.ledger import assembly as assembly_module
@@ -182,10 +183,13 @@ def test_a_slow_beat_that_cannot_be_postponed_is_executed_to_its_end(proposer: P
     assert (assembly.failures, BeatRecord.read(assembly.execution.tree).beat) == ((), 1)
 
 
-def test_an_error_in_the_header_is_not_blamed_on_an_action(proposer: Proposer) -> None:
+def test_an_error_in_the_header_is_not_blamed_on_an_action(
+    proposer: Proposer, text_snapshot: SnapshotAssertion
+) -> None:
     state = proposer.chain.state
-    with pytest.raises(StateMismatch, match="next height"):
+    with pytest.raises(StateMismatch) as caught:
         assemble_block(state, proposer.jobs({}), dataclasses.replace(header(state), height=9), signer("a"))
+    assert str(caught.value) == text_snapshot
 
 
 def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer: Proposer) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import Value, decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
@@ -119,10 +120,11 @@ def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_id
     assert ada.position == [5, 5]
 
 
-def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain) -> None:
+def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
     first = export_fork_state(chain.state)
-    with pytest.raises(InvalidField, match="would count in both") as caught:
+    with pytest.raises(InvalidField) as caught:
         check_genesis(fork_genesis(first, name="aurora"))
+    assert str(caught.value) == text_snapshot
     assert caught.value.field == "world_id"
 
 
@@ -135,7 +137,7 @@ def test_fork_can_be_forked_again(chain: Chain) -> None:
     assert genesis_state(third).get(b"object/lamp") == chain.state.tree.get(b"object/lamp")
 
 
-def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis() -> None:
+def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis(text_snapshot: SnapshotAssertion) -> None:
     chain = module_world()
     first, moved = export_fork_state(chain.state), [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
     same, _ = run_blocks(fork_genesis(first), moved, sandbox=a_sandbox())
@@ -148,7 +150,7 @@ def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis() -
     assert read_manifest(changed.tree).active == 1
     with pytest.raises(InvalidField, match=r"version 1\.0\.0 is registered already") as caught:
         check_genesis(fork_genesis(first, genesis_module(module_manifest(name="Another"), CODE)))
-    assert caught.value.remedy == "give the module another version"
+    assert caught.value.remedy == text_snapshot
 
 
 def test_fork_can_add_modules_to_a_world_without_modules(chain: Chain) -> None:
@@ -222,12 +224,13 @@ def test_beat_counter_continues_in_a_fork_with_beats(chain: Chain) -> None:
     assert BeatRecord.read(genesis_state(fork_genesis(first))) is None
 
 
-def test_fork_can_keep_protocol_version_0() -> None:
+def test_fork_can_keep_protocol_version_0(text_snapshot: SnapshotAssertion) -> None:
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=0)))
     first = export_fork_state(chain.state)
     assert RulesRecord.read(genesis_state(fork_genesis(first, rules=FORK_VERSION))) is None
-    with pytest.raises(InvalidField, match="rules 0 has no beats"):
+    with pytest.raises(InvalidField, match=r"beat_ms") as caught:
         check_genesis(fork_genesis(first, rules=FORK_VERSION, beat_ms=1_000))
+    assert str(caught.value) == text_snapshot
 
 
 def test_fork_migrates_an_older_state_to_the_latest_protocol_version() -> None:
@@ -252,9 +255,12 @@ def test_fork_migrates_an_older_state_to_the_latest_protocol_version() -> None:
     assert uses(0, FORK_VERSION) == uses(MAX_PROTOCOL_VERSION, MAX_PROTOCOL_VERSION) == ([0, 1, 1], [content_id(CODE)])
 
 
-def test_state_with_a_newer_protocol_version_is_not_reported_as_corrupt(chain: Chain) -> None:
-    with pytest.raises(NewerFormat, match="nothing is damaged"):
+def test_state_with_a_newer_protocol_version_is_not_reported_as_corrupt(
+    chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(NewerFormat) as caught:
         check_genesis(fork_genesis(export_with_records(chain, (RulesRecord(MAX_PROTOCOL_VERSION + 1), ""))))
+    assert str(caught.value) == text_snapshot
 
 
 def repacked(first: FirstState, data: bytes) -> FirstState:
@@ -262,28 +268,35 @@ def repacked(first: FirstState, data: bytes) -> FirstState:
 
 
 @pytest.mark.parametrize(
-    ("change", "says"),
+    "change",
     [
-        (lambda first: dataclasses.replace(first, state_root="0" * 64), "the entries give"),
-        (lambda first: dataclasses.replace(first, world_id="atlantis"), "of another world"),
-        (lambda first: dataclasses.replace(first, height=9), "of another height"),
-        (lambda first: dataclasses.replace(first, entries=first.entries[:-1]), "does not end"),
-        (lambda first: dataclasses.replace(first, entries=first.entries + b"x"), "does not end"),
-        (lambda first: dataclasses.replace(first, entries=b"no pack"), "cannot be unpacked"),
-        (lambda first: repacked(first, b"x"), "CBOR|encoding|state_chunk"),
-        (lambda first: repacked(first, encode(StateChunk((b"meta",), ()))), "another number of values"),
-        (lambda first: repacked(first, bytes(MAX_STATE_BYTES + 1)), "more than 67108864 bytes"),
+        pytest.param(lambda first: dataclasses.replace(first, state_root="0" * 64), id="wrong-root"),
+        pytest.param(lambda first: dataclasses.replace(first, world_id="atlantis"), id="wrong-world"),
+        pytest.param(lambda first: dataclasses.replace(first, height=9), id="wrong-height"),
+        pytest.param(lambda first: dataclasses.replace(first, entries=first.entries[:-1]), id="truncated"),
+        pytest.param(lambda first: dataclasses.replace(first, entries=first.entries + b"x"), id="trailing-data"),
+        pytest.param(lambda first: dataclasses.replace(first, entries=b"no pack"), id="not-compressed"),
+        pytest.param(lambda first: repacked(first, encode(StateChunk((b"meta",), ()))), id="missing-value"),
+        pytest.param(lambda first: repacked(first, bytes(MAX_STATE_BYTES + 1)), id="too-large"),
     ],
 )
 def test_genesis_with_a_corrupt_or_mislabeled_parent_state_is_rejected(
-    chain: Chain, change: Callable[[FirstState], FirstState], says: str
+    chain: Chain, change: Callable[[FirstState], FirstState], text_snapshot: SnapshotAssertion
 ) -> None:
-    with pytest.raises(AgentWorldError, match=says):
+    with pytest.raises(AgentWorldError) as caught:
         check_genesis(fork_genesis(change(export_fork_state(chain.state))))
+    assert f"{caught.value.code}: {caught.value}" == text_snapshot
+
+
+def test_genesis_with_a_parent_state_that_is_not_cbor_is_rejected(chain: Chain) -> None:
+    with pytest.raises(AgentWorldError, match=r"CBOR|encoding|state_chunk"):
+        check_genesis(fork_genesis(repacked(export_fork_state(chain.state), b"x")))
 
 
 @pytest.mark.slow
-def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(chain: Chain) -> None:
+def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(
+    chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
     genesis = fork_genesis(export_fork_state(chain.state), genesis_module(module_manifest(), CODE))
     modules, state = split_modules(genesis.modules)
     check_genesis(genesis)
@@ -295,5 +308,6 @@ def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(cha
     ):
         parameters = dataclasses.replace(genesis.parameters, rules=rules)
         wrong = dataclasses.replace(genesis, modules=entries, parameters=parameters, signatures=())
-        with pytest.raises(InvalidField, match="stands behind all modules, whole"):
+        with pytest.raises(InvalidField, match=r"^modules: ") as caught:
             check_genesis(add_signature(wrong, signer("new-gov")))
+        assert str(caught.value) == text_snapshot

@@ -77,10 +77,11 @@ def test_rekey_requires_a_governance_signature():
         with_rekey(chain.state, rekey_directory(chain, "ada"))
 
 
-def test_rekey_block_must_contain_the_new_directory():
+def test_rekey_block_must_contain_the_new_directory(text_snapshot):
     chain = rekeyed_chain()
-    with pytest.raises(StateMismatch, match="epoch 2, which governs height 2"):
+    with pytest.raises(StateMismatch, match=r"epoch 2.* height 2") as caught:
         chain.propose(register("bob"), proposer="e", voters=NEW)
+    assert str(caught.value) == text_snapshot
 
 
 def test_rekey_supersedes_a_pending_directory_change():
@@ -93,7 +94,8 @@ def test_rekey_supersedes_a_pending_directory_change():
     assert {chain.state.directory_at(height).epoch for height in (2, 3)} == {3}
 
 
-def test_first_directory_cannot_have_zero_activation_delay():
+def test_first_directory_cannot_have_zero_activation_delay(text_snapshot):
     first = dataclasses.replace(first_directory({"a": 1}), activation_delay=0, signatures=())
-    with pytest.raises(InvalidField, match="at least 1 block"):
+    with pytest.raises(InvalidField, match=r"^activation_delay: ") as caught:
         check_first_directory(signed(first, "gov"))
+    assert str(caught.value) == text_snapshot

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.planning.immutable_fields import ineffective_fields
@@ -20,7 +21,14 @@ def test_backup_without_a_bucket_is_reported_as_ineffective() -> None:
     assert ineffective_fields(world(backup={"recipients": [KEY]}, storage={"objectStore": {"bucket": "worlds"}})) == []
 
 
-@pytest.mark.parametrize("wrong", [KEY[:-1] + "q", KEY[:-1], KEY.upper(), "AGE-SECRET-KEY-1QQ", "age1"])
-def test_invalid_recipient_is_rejected_with_its_field(wrong: str) -> None:
-    with pytest.raises(InvalidManifest, match=r"spec.backup.recipients\[0\]: is not a public key of age"):
+@pytest.mark.parametrize(
+    "wrong",
+    [KEY[:-1] + "q", KEY[:-1], KEY.upper(), "AGE-SECRET-KEY-1QQ", "age1"],
+    ids=["wrong checksum", "truncated", "upper case", "private key", "prefix only"],
+)
+def test_invalid_recipient_is_rejected_with_its_field(wrong: str, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(InvalidManifest) as caught:
         world(backup={"recipients": [wrong]})
+    assert caught.value.field == "spec.backup.recipients[0]"
+    assert "age-keygen" in str(caught.value.remedy)
+    assert caught.value.message == text_snapshot

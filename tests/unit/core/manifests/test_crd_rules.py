@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
@@ -24,24 +25,30 @@ def violations_of(manifest: dict[str, object]) -> str:
 @pytest.mark.parametrize("case", CREATION_CASES, ids=lambda case: case.name)
 def test_manifest_validation_matches_the_api_server(case: Case) -> None:
     """The tests in ``tests/chart`` ensure that every CRD rule is violated by at least one case."""
-    assert bool(violations_of(case.manifest)) == bool(case.says), violations_of(case.manifest)
+    assert bool(violations_of(case.manifest)) == bool(case.violates), violations_of(case.manifest)
 
 
 @pytest.mark.parametrize(
-    ("manifest", "says"),
+    ("manifest", "field"),
     [
-        (world("image.tag", "no such"), "spec.image.tag: is not an image tag"),
+        (world("image.tag", "no such"), "spec.image.tag"),
         (
             world("validators.template.env", [{"name": "HTTPS-PROXY", "value": "x"}]),
-            "env[0].name: is not a variable name",
+            "spec.validators.template.env[0].name",
         ),
-        (world("validators.template.storage.size", 10), "storage.size: must be string (got '10'); put it in quotes"),
-        (validator(nodeSelector={"disk": "ssd"}), ""),
+        (world("validators.template.storage.size", 10), "spec.validators.template.storage.size"),
     ],
+    ids=["image tag", "variable name", "size as a number"],
 )
-def test_fields_passed_through_to_kubernetes_are_validated(manifest: dict[str, object], says: str) -> None:
-    assert says in violations_of(manifest)
-    assert bool(says) == bool(violations_of(manifest))
+def test_fields_passed_through_to_kubernetes_are_validated(
+    manifest: dict[str, object], field: str, text_snapshot: SnapshotAssertion
+) -> None:
+    assert violations_of(manifest).startswith(f"{field}: ")
+    assert violations_of(manifest) == text_snapshot
+
+
+def test_valid_node_selector_is_accepted() -> None:
+    assert violations_of(validator(nodeSelector={"disk": "ssd"})) == ""
 
 
 def test_uppercase_url_scheme_is_accepted_and_lowercased() -> None:
@@ -52,7 +59,8 @@ def test_uppercase_url_scheme_is_accepted_and_lowercased() -> None:
     assert [web.url for web in resource.spec.revocation.delivery.web_sinks] == ["https://Pager.example/Hook"]
 
 
-def test_error_does_not_reveal_a_password_in_a_url() -> None:
+def test_error_does_not_reveal_a_password_in_a_url(text_snapshot: SnapshotAssertion) -> None:
     says = violations_of(sinks({"webhook": {"url": "https://me:GEHEIM@pager.example/"}}))
-    assert "put those in secretRef" in says
+    assert "secretRef" in says
+    assert says == text_snapshot
     assert "GEHEIM" not in says

@@ -3,30 +3,37 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import InvalidManifest
 from tests.unit.core.manifests.samples import world
 
 
 @pytest.mark.parametrize(
-    ("store", "says"),
+    ("store", "field"),
     [
-        ({"region": "eu"}, "spec.storage.objectStore.bucket: is required"),
-        ({"bucket": "My_Worlds"}, "objectStore.bucket: is not the name of a bucket (got 'My_Worlds'); use 3 to 63"),
-        ({"bucket": "worlds", "endpoint": "minio:9000"}, "objectStore.endpoint: is not the URL of a host"),
-        ({"bucket": "worlds", "endpoint": "http://id:key@minio"}, "objectStore.endpoint: is not the URL of a host"),
-        ({"bucket": "worlds", "secretRef": {"name": "../key"}}, "secretRef.name: is not the name of a Secret"),
-        ({"bucket": "worlds", "accessKey": "x"}, "objectStore.accessKey: is not a field"),
+        pytest.param({"region": "eu"}, "bucket", id="no bucket"),
+        pytest.param({"bucket": "My_Worlds"}, "bucket", id="invalid bucket"),
+        pytest.param({"bucket": "worlds", "endpoint": "minio:9000"}, "endpoint", id="no scheme"),
+        pytest.param({"bucket": "worlds", "endpoint": "http://id:key@minio"}, "endpoint", id="credentials"),
+        pytest.param({"bucket": "worlds", "secretRef": {"name": "../key"}}, "secretRef.name", id="invalid Secret"),
+        pytest.param({"bucket": "worlds", "accessKey": "x"}, "accessKey", id="unknown field"),
     ],
 )
-def test_invalid_object_store_is_rejected_without_revealing_credentials(store: dict[str, object], says: str) -> None:
+def test_invalid_object_store_is_rejected_without_revealing_credentials(
+    store: dict[str, object], field: str, text_snapshot: SnapshotAssertion
+) -> None:
     with pytest.raises(InvalidManifest) as caught:
         world(storage={"objectStore": store})
-    assert says in str(caught.value)
+    assert caught.value.field == f"spec.storage.objectStore.{field}"
     assert "id:key" not in str(caught.value)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize("storage", [{}, {"objectStore": {"bucket": "worlds"}}])
 def test_pruning_requires_a_bucket_that_nodes_can_write_to(storage: dict[str, object]) -> None:
-    with pytest.raises(InvalidManifest, match=r"spec\.storage\.pruneToBucket: requires objectStore with a secretRef"):
+    with pytest.raises(InvalidManifest) as caught:
         world(storage={**storage, "pruneToBucket": True})
+    assert caught.value.field == "spec.storage.pruneToBucket"
+    assert "objectStore" in caught.value.message
+    assert "secretRef" in caught.value.message

@@ -3,29 +3,33 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import InvalidManifest
 from tests.unit.core.manifests.samples import world
 
 
 @pytest.mark.parametrize(
-    ("sink", "says"),
+    ("sink", "subfield"),
     [
-        ({"webhook": {"url": "http://"}}, "sinks[0].webhook.url: is not a URL that can be used"),
-        ({"webhook": {"url": "http://pager:99999/GEHEIM"}}, "is not a URL that can be used"),
-        ({"webhook": {"url": "http://pager:9093:9093/GEHEIM"}}, "is not a URL that can be used"),
-        ({"webhook": {"url": "pager.example/GEHEIM"}}, "write http://host:port/path"),
-        ({"webhook": {"url": "https://pager.example/GEHEIM" + "x" * 2048}}, "must be text of at most 2048 characters"),
-        ({"webhook": "https://pager.example/GEHEIM"}, "sinks[0].webhook: must be a mapping"),
-        ("https://pager.example/GEHEIM", "sinks[0]: must be a mapping"),
-        ({"log": None}, "sinks[0]: names no sink, not one; write `log: {}`"),
-        ({"log": {}, "event": {}}, "sinks[0]: names log and event, not one"),
+        pytest.param({"webhook": {"url": "http://"}}, ".webhook.url", id="no host"),
+        pytest.param({"webhook": {"url": "http://pager:99999/GEHEIM"}}, ".webhook.url", id="port out of range"),
+        pytest.param({"webhook": {"url": "http://pager:9093:9093/GEHEIM"}}, ".webhook.url", id="two ports"),
+        pytest.param({"webhook": {"url": "pager.example/GEHEIM"}}, ".webhook.url", id="no scheme"),
+        pytest.param({"webhook": {"url": "https://pager.example/GEHEIM" + "x" * 2048}}, ".webhook.url", id="too long"),
+        pytest.param({"webhook": "https://pager.example/GEHEIM"}, ".webhook", id="webhook is a string"),
+        pytest.param("https://pager.example/GEHEIM", "", id="sink is a string"),
+        pytest.param({"log": None}, "", id="no type"),
+        pytest.param({"log": {}, "event": {}}, "", id="two types"),
     ],
 )
-def test_invalid_sink_is_rejected_without_revealing_its_url(sink: object, says: str) -> None:
+def test_invalid_sink_is_rejected_without_revealing_its_url(
+    sink: object, subfield: str, text_snapshot: SnapshotAssertion
+) -> None:
     with pytest.raises(InvalidManifest) as caught:
         world(revocation={"delivery": {"sinks": [sink]}})
-    assert says in str(caught.value)
+    assert caught.value.field == f"spec.revocation.delivery.sinks[0]{subfield}"
+    assert str(caught.value) == text_snapshot
     assert "GEHEIM" not in f"{caught.value} {caught.value.as_dict()}"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import AgentWorldError, InvalidSignature, Unauthorized
 from agentworld_core.membership.directory import (
@@ -45,7 +46,9 @@ def test_validator_signatures_cannot_add_a_member(signers: tuple[str, ...]) -> N
     check_next_directory(FOUR, signed(with_e(FOUR), "gov"))
 
 
-def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything() -> None:
+def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     current = first_directory({"a": 1}, governance=("g1", "g2", "g3"), threshold=2)
     taken_over = [key_entry(signer("g1").public_key, 1)]
     for changes in (
@@ -53,10 +56,12 @@ def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything
         DirectoryChanges(governance=taken_over, governance_threshold=1),
         DirectoryChanges(governance_threshold=1),
     ):
-        with pytest.raises(Unauthorized, match="needs 2 signatures"):
+        with pytest.raises(Unauthorized, match=r"2 signatures") as caught:
             check_next_directory(current, successor(current, changes, "g1"))
-    with pytest.raises(Unauthorized, match="needs 2 signatures"):
+        assert str(caught.value) == text_snapshot
+    with pytest.raises(Unauthorized, match=r"2 signatures") as caught:
         check_revocation(statement(signer("g2").key_id, "g1"), current, forced=True)
+    assert str(caught.value) == text_snapshot
     # The other two keys can revoke the stolen key without its signature.
     check_revocation(statement(signer("g1").key_id, "g2", "g3"), current)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import (
     AgentWorldError,
@@ -177,13 +178,14 @@ def test_governance_change_needs_signatures_of_the_old_and_new_keys() -> None:
             check_next_directory(one, successor(one, changes, alone))
 
 
-def test_replaced_governance_key_cannot_sign_later_epochs() -> None:
+def test_replaced_governance_key_cannot_sign_later_epochs(text_snapshot: SnapshotAssertion) -> None:
     one = first_directory(FOUR)
     changes = DirectoryChanges(governance=[key_entry(signer("gov2").public_key, 2)])
     two = successor(one, changes, "gov", "gov2")
     check_next_directory(two, successor(two, DirectoryChanges(), "gov2"))
-    with pytest.raises(Unauthorized, match="is not a governance key"):
+    with pytest.raises(Unauthorized) as caught:
         check_next_directory(two, successor(two, DirectoryChanges(), "gov"))
+    assert str(caught.value) == text_snapshot
 
 
 def test_raising_the_threshold_needs_the_new_threshold() -> None:

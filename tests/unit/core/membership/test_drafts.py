@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import check_genesis
@@ -99,9 +100,10 @@ def test_a_revocation_needs_the_threshold() -> None:
     check_revocation(whole, CURRENT)
 
 
-def test_key_outside_governance_cannot_sign() -> None:
-    with pytest.raises(Unauthorized, match="may not sign the revocation"):
+def test_key_outside_governance_cannot_sign(text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(Unauthorized) as caught:
         revocation_draft().signed(ZOE)
+    assert str(caught.value) == text_snapshot
 
 
 def test_signature_of_a_revoked_key_is_not_counted() -> None:
@@ -146,6 +148,6 @@ def test_draft_with_a_wrong_current_directory_is_rejected() -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\xa0", b"\x81\x01", b"-----BEGIN", directory_draft().encode()[:-1]])
 def test_file_that_is_not_a_draft_is_rejected_with_a_remedy(data: bytes) -> None:
-    with pytest.raises(InvalidField, match="is no document to sign") as caught:
+    with pytest.raises(InvalidField, match=r"^FILE: ") as caught:
         read_draft(data, file="FILE")
     assert "agentworld governance prepare" in (caught.value.remedy or "")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
+from syrupy.assertion import SnapshotAssertion
+
 from agentworld_core.membership.directory import DirectoryChanges, check_next_directory, next_directory
 from agentworld_core.membership.rotation import Done, RefusedChange, Step, Wait
 from agentworld_core.messages import Directory, Member
@@ -72,14 +74,15 @@ def test_stepwise_removal_removes_unreachable_members_first() -> None:
     assert step.reason == "remove d, remove e"
 
 
-def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum() -> None:
+def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum(text_snapshot: SnapshotAssertion) -> None:
     """With one of four members unreachable, three form a quorum. A directory of three would need all of them."""
     three = wanted(*FOUR.members[:3], syncing=("b",))
     step = plan_members(three, FOUR, None)
     assert isinstance(step, RefusedChange)
     assert (step.reason, step.names) == ("OthersAway", ("d",))
-    assert (step.what, "weight 3 of 3" in step.message) == ("may not leave", True)
-    assert "b is away or behind" in step.message
+    assert step.is_removal
+    assert "3 of 3" in step.message
+    assert [step.what, step.message] == text_snapshot
     assert apply(FOUR, plan_members(three, FOUR, None, force=True)) == ["a", "b", "c"]
     away = wanted(*(member for member in FOUR.members if member.member_id != "b"))
     assert apply(FOUR, plan_members(away, FOUR, None)) == ["a", "c", "d"], "who is away may leave"
@@ -90,12 +93,15 @@ def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum() -> Non
     assert apply(light, plan_members(stays, light, None)) == ["a", "b", "c", "d"], "it is weight that counts"
 
 
-def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum() -> None:
+def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     heavy = [dataclasses.replace(FOUR.members[1], weight=10), *(item for item in FOUR.members if item.member_id != "b")]
     step = plan_members(wanted(*heavy, syncing=("b",)), FOUR, None)
     assert isinstance(step, RefusedChange)
-    assert (step.names, step.what) == (("b",), "may not have another weight")
-    assert "weight 9 of 13" in step.message
+    assert (step.names, step.is_removal) == (("b",), False)
+    assert "9 of 13" in step.message
+    assert [step.what, step.message] == text_snapshot
     assert apply(FOUR, plan_members(wanted(*heavy, syncing=("b",)), FOUR, None, force=True)) == ["a", "b", "c", "d"]
     assert apply(FOUR, plan_members(wanted(*heavy), FOUR, None)) == ["a", "b", "c", "d"]
     other = [dataclasses.replace(FOUR.members[0], weight=10), *FOUR.members[1:]]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import ActorLimit, Busy, InvalidField, NonceUsed, TooLarge
@@ -148,12 +149,13 @@ def test_spammer_cannot_evict_other_actions() -> None:
     assert next_batch(mempool) == [("honest", 1), ("spammer", 1)]
 
 
-def test_per_source_limit_covers_all_its_actors_and_spares_other_sources() -> None:
+def test_per_source_limit_covers_all_its_actors_and_spares_other_sources(text_snapshot: SnapshotAssertion) -> None:
     mempool = Mempool(MempoolLimits(max_actions=100, max_per_source=2), BatchLimits())
     for actor in ("a", "b"):
         assert mempool.add(action(actor, 1), source="client x")
-    with pytest.raises(Busy, match="same place") as caught:
+    with pytest.raises(Busy) as caught:
         mempool.add(action("c", 1), source="client x")
+    assert str(caught.value) == text_snapshot
     assert (caught.value.retryable, caught.value.retry_after_ms) == (True, RETRY_AFTER_MS)
     assert caught.value.remedy
     assert mempool.add(action("c", 1), source="client y")
@@ -175,11 +177,14 @@ def test_action_counts_against_the_first_source_that_sent_it() -> None:
 
 
 @pytest.mark.parametrize(("limit", "source"), [(0, "client x"), (1, "")])
-def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(limit: int, source: str) -> None:
+def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(
+    limit: int, source: str, text_snapshot: SnapshotAssertion
+) -> None:
     mempool = Mempool(MempoolLimits(max_actions=3, max_per_source=limit), BatchLimits())
     assert all(mempool.add(action(actor, 1), source=source) for actor in ("a", "b", "c"))
-    with pytest.raises(Busy, match="most there may be"):
+    with pytest.raises(Busy) as caught:
         mempool.add(action("d", 1), source=source)
+    assert str(caught.value) == text_snapshot
 
 
 def test_only_actions_older_than_the_expiry_are_dropped() -> None:

@@ -127,7 +127,7 @@ def test_node_config_parses_the_rate_limit_and_rejects_invalid_values() -> None:
     assert NodeConfig.from_dict(said.to_dict()) == said
     for field in ("rate_limit_per_second", "rate_limit_burst"):
         for wrong in (-1, MAX_RATE + 1):
-            with pytest.raises(InvalidField, match=f"{field}: is out of range .*; use 0 to 1000000"):
+            with pytest.raises(InvalidField, match=f"^{field}: .*0 .* 1000000"):
                 NodeConfig.from_dict(facts | {field: wrong})
-    with pytest.raises(InvalidField, match="rate_limit_per_second: is required with rate_limit_burst"):
+    with pytest.raises(InvalidField, match=r"^rate_limit_per_second: .*rate_limit_burst"):
         NodeConfig.from_dict(facts | {"rate_limit_burst": 5})

@@ -1,6 +1,7 @@
 """Tests for building and signing the genesis of a planned world."""
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
@@ -48,10 +49,12 @@ def test_leaving_validators_are_not_in_the_genesis() -> None:
     assert [member.member_id for member in genesis_of(plan).directory.members] == ["aurora-0"]
 
 
-def test_too_few_governance_signers_are_rejected() -> None:
+def test_too_few_governance_signers_are_rejected(text_snapshot: SnapshotAssertion) -> None:
     plan = plan_world(world(), [], [])
-    with pytest.raises(InvalidField, match="fewer governance signers"):
+    with pytest.raises(InvalidField) as caught:
         sign_genesis(genesis_of(plan), [signer("stranger")])
+    assert (caught.value.field, caught.value.value) == ("governance", 0)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow
@@ -61,5 +64,5 @@ def test_genesis_requires_peer_ids_governance_keys_and_validators() -> None:
         build_genesis(plan, {}, keys(plan), created_at_ms=1)
     with pytest.raises(InvalidField, match="aurora-governance"):
         build_genesis(plan, peer_ids(plan), {}, created_at_ms=1)
-    with pytest.raises(InvalidField, match="without validators"):
+    with pytest.raises(InvalidField, match=r"spec\.validators\.replicas: .*\(got '0'\)"):
         genesis_of(plan_world(world(validators={"replicas": 0}), [], []))

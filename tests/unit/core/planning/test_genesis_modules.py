@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
@@ -94,67 +95,63 @@ def test_modules_are_sorted_by_id() -> None:
 
 
 @pytest.mark.parametrize(
-    ("maps", "field", "says"),
+    ("maps", "field"),
     [
-        (
-            {},
-            "spec.genesis.modules[0].artifact.configMapKeyRef.name",
-            "no such ConfigMap (got 'counter'); make it: kubectl",
-        ),
-        (
-            source(other=CODE),
-            "spec.genesis.modules[0].artifact.configMapKeyRef.key",
-            "which holds other (got 'counter.wasm')",
-        ),
-        (source(counter__wasm=CODE), "spec.genesis.modules[0].artifact", "add the module's manifest as manifest.json"),
-        (source(counter__wasm=CODE, manifest__json=b"{"), "manifest.json", "is not JSON"),
-        (
+        pytest.param({}, "spec.genesis.modules[0].artifact.configMapKeyRef.name", id="no ConfigMap"),
+        pytest.param(source(other=CODE), "spec.genesis.modules[0].artifact.configMapKeyRef.key", id="no such key"),
+        pytest.param(source(counter__wasm=CODE), "spec.genesis.modules[0].artifact", id="no manifest"),
+        pytest.param(source(counter__wasm=CODE, manifest__json=b"{"), "manifest.json", id="manifest is not JSON"),
+        pytest.param(
             source(counter__wasm=CODE + bytes(2**20), manifest__json=MANIFEST),
             "ConfigMap counter, counter.wasm",
-            "may have 917504 bytes together",
+            id="code too large",
         ),
-        (source(counter__wasm=CODE, manifest__json=b"\xff"), "manifest.json", "is not text"),
-        (source(counter__wasm=CODE, manifest__json=b"[]"), "manifest.json", "must be a map"),
-        (source(counter__wasm=CODE, manifest__json=b" " * 70_000), "manifest.json", "no manifest is that large"),
-        (source(counter__wasm=CODE, manifest__json={**MANIFEST, "kind": "x"}), "manifest.json.kind", "must be"),
-        (
+        pytest.param(source(counter__wasm=CODE, manifest__json=b"\xff"), "manifest.json", id="manifest is not UTF-8"),
+        pytest.param(source(counter__wasm=CODE, manifest__json=b"[]"), "manifest.json", id="manifest is a list"),
+        pytest.param(
+            source(counter__wasm=CODE, manifest__json=b" " * 70_000), "manifest.json", id="manifest too large"
+        ),
+        pytest.param(
+            source(counter__wasm=CODE, manifest__json={**MANIFEST, "kind": "x"}),
+            "manifest.json.kind",
+            id="unknown kind",
+        ),
+        pytest.param(
             source(counter__wasm=b"text", manifest__json={**MANIFEST, "wasm_hash": content_id(b"text")}),
             "spec.genesis.modules[0] (counter).code",
-            "does not start as a binary WebAssembly module",
+            id="code is not WebAssembly",
         ),
-        (
-            source(counter__wasm=CODE + b"\0\2\1x", manifest__json=MANIFEST),
-            "wasm_hash",
-            "is not the code in counter.wasm",
+        pytest.param(
+            source(counter__wasm=CODE + b"\0\2\1x", manifest__json=MANIFEST), "wasm_hash", id="wrong code hash"
         ),
-        (
+        pytest.param(
             source(counter__wasm=CODE, manifest__json={**MANIFEST, "version": "2"}),
             "spec.genesis.modules[0].version",
-            "write 2",
+            id="other version",
         ),
-        (
+        pytest.param(
             source(counter__wasm=CODE, manifest__json={**MANIFEST, "module_id": "x"}),
             "spec.genesis.modules[0].moduleId",
-            "write x",
+            id="other module id",
         ),
-        (
+        pytest.param(
             source(counter__wasm=CODE, manifest__json={**MANIFEST, "limits": {"max_emits": 1000}}),
             "spec.genesis.modules[0] (counter).limits.max_emits",
-            "above the maximum of 64",
+            id="limit too high",
         ),
-        (
+        pytest.param(
             source(counter__wasm=CODE, manifest__json={**MANIFEST, "required_caps": ["purse"]}),
             "spec.genesis.modules[0] (counter).required_caps",
-            "there is no capability purse; bring the module in by a proposal",
+            id="unknown capability",
         ),
     ],
 )
 def test_invalid_module_is_reported_with_its_field_and_cause(
-    maps: dict[str, ArtifactSource], field: str, says: str
+    maps: dict[str, ArtifactSource], field: str, text_snapshot: SnapshotAssertion
 ) -> None:
     found = problem(resolve_modules(spec(), config_maps=maps))
     assert str(found.field).endswith(field)
-    assert says in str(found)
+    assert str(found) == text_snapshot
 
 
 def test_problems_of_all_modules_are_reported_together() -> None:
@@ -176,7 +173,7 @@ def test_modules_above_the_total_size_limit_are_rejected() -> None:
     assert resolve_modules(spec(items[0]), config_maps=maps).problems == ()
     found = problem(resolve_modules(spec(*items), config_maps=maps))
     assert found.field == "spec.genesis.modules"
-    assert "917504 bytes together" in str(found)
+    assert "917504" in str(found)
 
 
 @pytest.mark.parametrize(
@@ -199,7 +196,7 @@ def test_invalid_artifact_reference_is_rejected_with_its_field(artifact: dict[st
 
 def test_genesis_cannot_be_built_until_its_modules_are_resolved() -> None:
     plan = plan_world(world(genesis={"modules": [item()]}), [], [])
-    with pytest.raises(InvalidField, match="not resolved"):
+    with pytest.raises(InvalidField, match=r"^spec\.genesis\.modules: "):
         build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1)
     modules = resolve_modules(plan.world.spec.genesis, config_maps=GOOD).modules
     genesis = build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1, modules=modules)
@@ -208,7 +205,7 @@ def test_genesis_cannot_be_built_until_its_modules_are_resolved() -> None:
     assert modules_differ_from_genesis(spec(item(version="2")), genesis.modules)
 
 
-def test_parent_state_is_resolved_and_modules_are_checked_against_it() -> None:
+def test_parent_state_is_resolved_and_modules_are_checked_against_it(text_snapshot: SnapshotAssertion) -> None:
     chain = module_world()
     state, where = (
         encode(export_fork_state(chain.state)),
@@ -224,24 +221,29 @@ def test_parent_state_is_resolved_and_modules_are_checked_against_it() -> None:
     genesis = build_genesis(plan, peer_ids(plan), own, created_at_ms=9_000, modules=found.modules)
     assert genesis.parameters.rules == MAX_PROTOCOL_VERSION
     again = world(genesis={"state": where, "modules": [item()]}).spec.genesis
-    assert "version 1.0.0 is registered already" in str(problem(resolve_modules(again, config_maps=maps)))
+    duplicate = str(problem(resolve_modules(again, config_maps=maps)))
+    assert "1.0.0" in duplicate
+    assert duplicate == text_snapshot
 
 
 @pytest.mark.parametrize(
-    ("data", "says"),
-    [
-        (b"text", "spec.genesis.state: ConfigMap past, s: holds no state"),
-        (None, "kubectl create configmap past --from-file=s ("),
-    ],
+    ("data", "field"),
+    [(b"text", "spec.genesis.state: ConfigMap past, s"), (None, "spec.genesis.state.configMapKeyRef.name")],
+    ids=["invalid", "missing"],
 )
-def test_missing_or_invalid_parent_state_is_reported(data: bytes | None, says: str) -> None:
+def test_missing_or_invalid_parent_state_is_reported(
+    data: bytes | None, field: str, text_snapshot: SnapshotAssertion
+) -> None:
     maps = {} if data is None else {"past": ArtifactSource("ConfigMap past", {"s": data})}
     wanted = world(genesis={"state": {"configMapKeyRef": {"name": "past", "key": "s"}}})
-    assert says in str(problem(resolve_modules(wanted.spec.genesis, config_maps=maps)))
+    found = problem(resolve_modules(wanted.spec.genesis, config_maps=maps))
+    assert found.field == field
+    assert str(found) == text_snapshot
 
 
-def test_world_cannot_be_forked_from_its_own_state() -> None:
+def test_world_cannot_be_forked_from_its_own_state(text_snapshot: SnapshotAssertion) -> None:
     where = {"configMapKeyRef": {"name": "past", "key": "s"}}
     plan, state = plan_world(world(genesis={"state": where}), (), ()), encode(export_fork_state(module_world().state))
-    with pytest.raises(InvalidField, match="would count in both"):
+    with pytest.raises(InvalidField) as caught:
         build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=9_000, modules=pieces_of(state))
+    assert str(caught.value) == text_snapshot

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.messages import Parameters
@@ -32,21 +33,22 @@ def settled(case: Case) -> bool:
 
 
 @pytest.mark.parametrize("case", EDITS, ids=lambda case: case.name)
-def test_edit_validation_matches_the_crd_rules(case: Case) -> None:
+def test_edit_validation_matches_the_crd_rules(case: Case, text_snapshot: SnapshotAssertion) -> None:
     old, new = parse_manifest(case.before), parse_manifest(case.manifest)
     unknown_key_ids = (case.before or {}).get("status", {}).get("unknownKeyIds", ())
     violations = check_change(old, new, settled=settled(case), unknown_key_ids=unknown_key_ids)
 
-    if case.says:
-        assert any(case.says in violation.message for violation in violations)
+    if case.violates:
+        assert any(case.expected_error.startswith(violation.message) for violation in violations)
         assert all(violation.field and violation.field.startswith("spec.") for violation in violations)
         assert all(violation.remedy for violation in violations)
+        assert [str(violation) for violation in violations] == text_snapshot
     else:
         assert violations == []
 
 
 def test_cases_include_at_least_20_rejected_edits() -> None:
-    assert len([case for case in EDITS if case.says]) >= 20
+    assert len([case for case in EDITS if case.violates]) >= 20
 
 
 @pytest.mark.parametrize("manifest", [world(), validator(), key()], ids=["World", "Validator", "MembershipKey"])
@@ -77,11 +79,12 @@ def test_all_violations_are_reported_together() -> None:
     ]
 
 
-def test_comparing_different_objects_raises_an_error() -> None:
-    with pytest.raises(ValueError, match="different objects"):
+def test_comparing_different_objects_raises_an_error(text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(ValueError, match="manifest") as other_name:
         check_change(parse_manifest(key(name="a")), parse_manifest(key(name="b")))
-    with pytest.raises(ValueError, match="different objects"):
+    with pytest.raises(ValueError, match="manifest") as other_kind:
         check_change(parse_manifest(validator(name="a")), parse_manifest(key(name="a")))
+    assert str(other_name.value) == str(other_kind.value) == text_snapshot
 
 
 def test_fields_that_differ_from_the_genesis_are_reported() -> None:

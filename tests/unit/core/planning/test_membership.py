@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.manifests.resources import MembershipKey, Validator, World, parse_manifest
@@ -355,7 +356,7 @@ def test_revocation_of_an_unknown_key_id_is_not_signed() -> None:
     assert len(revocation_plan([revoking("aurora-0", "f" * 32)], made=["f" * 32]).sign) == 1
 
 
-def test_revocations_are_signed_in_batches_up_to_the_directory_limit() -> None:
+def test_revocations_are_signed_in_batches_up_to_the_directory_limit(text_snapshot: SnapshotAssertion) -> None:
     lost = [f"{number:032x}" for number in range(MAX_REVOKED + 1)]
     keys = [revoking(f"old-{start}", *lost[start : start + 256]) for start in range(0, len(lost), 256)]
     begun = revocation_plan(keys, made=lost)
@@ -364,8 +365,9 @@ def test_revocations_are_signed_in_batches_up_to_the_directory_limit() -> None:
         [*keys, revoking("aurora-2", signer("aurora-2").key_id)], known=lost[:MAX_REVOKED], made=lost
     )
     assert (full.sign, [*full.refused]) == ((), [signer("aurora-2").key_id, lost[-1]])
-    assert "4096 keys are revoked" in full.refused[lost[-1]]
-    assert "raise spec.generation" in full.refused[lost[-1]]
+    assert "4096" in full.refused[lost[-1]]
+    assert "spec.generation" in full.refused[lost[-1]]
+    assert full.refused[lost[-1]] == text_snapshot
 
 
 def test_members_can_change_when_revocations_exceed_the_directory_limit() -> None:
@@ -422,10 +424,11 @@ def test_replaced_key_is_revoked_even_if_members_are_unreachable() -> None:
     assert len(plan.sign) == 1
 
 
-def test_revoking_the_last_governance_key_is_refused_with_a_remedy() -> None:
+def test_revoking_the_last_governance_key_is_refused_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
     lost = signer(GOVERNANCE).key_id
     key = manifest("MembershipKey", GOVERNANCE, world="aurora", purpose="Governance", revoked=[{"keyId": lost}])
 
     plan = revocation_plan([key])
     assert plan.sign == ()
-    assert plan.refused[lost].endswith("raise spec.generation of the governance key first")
+    assert "spec.generation" in plan.refused[lost]
+    assert plan.refused[lost] == text_snapshot

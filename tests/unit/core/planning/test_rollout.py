@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.world_spec import UpdateStrategySpec, WindowSpec
 from agentworld_core.planning.rollout import MAX_CONCURRENT_ROLLOUTS, RolloutNode, RolloutStep, RolloutTurns, next_step
@@ -60,12 +61,16 @@ def test_rollout_waits_for_a_validator_that_is_unhealthy_or_must_be_kept(nodes: 
     assert step(*nodes) == RolloutStep(wait_reason=waits)
 
 
-def test_missing_connection_between_two_validators_blocks_replacing_only_the_others() -> None:
+def test_missing_connection_between_two_validators_blocks_replacing_only_the_others(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     apart = [node("a", unconnected_peers=("b",)), node("b", "old", unconnected_peers=("a",))]
     assert step(*apart, node("c")) == RolloutStep(replace="b")
-    assert step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old")) == RolloutStep(
-        wait_reason="a has yet to meet b"
-    )
+    waiting = step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old"))
+    assert waiting is not None
+    assert waiting == RolloutStep(wait_reason=waiting.wait_reason)
+    assert (waiting.wait_reason[:2], waiting.wait_reason[-2:]) == ("a ", " b")
+    assert waiting.wait_reason == text_snapshot
 
 
 def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy() -> None:
@@ -73,11 +78,12 @@ def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy(
     assert step(node("a", "old away"), node("b"), followers="the gateway") == RolloutStep(replace="a")
 
 
-def test_pause_and_on_delete_hold_the_rollout_with_a_reason() -> None:
-    for strategy, words in (({"pause": True}, "pause is set"), ({"type": "OnDelete"}, "delete its pod")):
+def test_pause_and_on_delete_hold_the_rollout_with_a_reason(text_snapshot: SnapshotAssertion) -> None:
+    for strategy, cause in (({"pause": True}, "spec.updateStrategy.pause"), ({"type": "OnDelete"}, "OnDelete")):
         held = step(node("a", "old"), node("b", "away"), **strategy)
         assert held is not None
-        assert (held.held, held.replace, words in held.wait_reason) == (True, "", True)
+        assert (held.held, held.replace, cause in held.wait_reason) == (True, "", True)
+        assert held.wait_reason == text_snapshot
 
 
 @pytest.mark.parametrize(

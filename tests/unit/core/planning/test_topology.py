@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import ValidatorTemplate
@@ -148,10 +149,10 @@ def test_invalid_topology_is_reported_as_a_problem_with_a_remedy(
     assert plan.problems[0].remedy
 
 
-def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings() -> None:
+def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings(text_snapshot: SnapshotAssertion) -> None:
     plan = plan_world(world(), [], [key("k", validator="nobody")])
     assert plan.problems == ()
-    assert "stops when" in plan.warnings[0]
+    assert list(plan.warnings) == text_snapshot
     assert "nobody" in plan.warnings[1]
 
 

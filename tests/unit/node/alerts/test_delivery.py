@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.alerts.rules import EVENT_ALERT_LIFETIME_MS, WARN, Finding
 from agentworld_core.manifests.delivery_spec import (
@@ -100,7 +101,7 @@ async def test_each_finding_is_sent_once_to_each_sink(receiver: Receiver, caplog
 
 
 async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(
-    receiver: Receiver, tmp_path: Path
+    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     faults = Faults("http://127.0.0.1:1/hook", log=True)
     faults.say("http://127.0.0.1:1/hook", log=True, max_attempts=100)
@@ -108,7 +109,8 @@ async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(
         faults.codes = ["one", "two", "three"]
         await eventually(lambda: delivery.counters.delivered == 3 and delivery.counters.failed > 3)
         errors = {sink.name: sink.error for sink in delivery.state().sinks}
-        assert ("nothing runs there" in errors["webhook"], errors["log"]) == (True, "")
+        assert errors["log"] == ""
+        assert errors["webhook"] == text_snapshot
     # The node restarts with another URL. The alerts are still open, so they are not raised again.
     faults.say(receiver.url, log=True)
     async with delivering(faults, AlertQueue.open(tmp_path / "q")) as delivery:
@@ -180,7 +182,10 @@ async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver: Rece
 
 
 async def test_alert_is_sent_even_if_it_cannot_be_stored(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    receiver: Receiver,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     def full(*_: object, **__: object) -> None:
         raise StorageFull("no room")
@@ -195,7 +200,8 @@ async def test_alert_is_sent_even_if_it_cannot_be_stored(
         faults.codes = ["disk_full", "other"]
         await eventually(settled(delivery, 1))
     assert receiver.taken() == ["disk_full", "other"]
-    assert caplog.text.count("alerts cannot be stored: no room") == 1
+    assert [message for message in caplog.messages if "no room" in message] == text_snapshot
+    assert caplog.text.count("no room") == 1
 
 
 async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(
@@ -215,7 +221,7 @@ async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(
         monkeypatch.setattr(delivery.queue, "mark_delivered", full)
         faults.codes = ["one"]
         await eventually(settled(delivery, 1))
-    assert caplog.text.count("alerts cannot be stored") == 1
+    assert caplog.text.count("no room") == 1
     assert receiver.taken() == ["one"]
 
 
@@ -236,7 +242,7 @@ async def test_clock_set_back_does_not_delay_retries(receiver: Receiver, monkeyp
 
 
 async def test_pending_alerts_reach_their_sink_after_another_sink_is_removed(
-    receiver: Receiver, tmp_path: Path
+    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     faults, pager = Faults(), f"{receiver.url}/pager"
     faults.say("http://127.0.0.1:1/chat", pager, max_attempts=100)
@@ -249,7 +255,8 @@ async def test_pending_alerts_reach_their_sink_after_another_sink_is_removed(
     async with delivering(faults, AlertQueue.open(tmp_path / "q")) as delivery:
         await eventually(lambda: (delivery.counters.delivered, delivery.counters.dead) == (1, 1))
         (letter,) = delivery.queue.dead_letters()
-        assert (letter.sink, letter.error) == ("webhook", "the World has no such sink any more")
+        assert letter.sink == "webhook"
+        assert letter.error == text_snapshot
         assert [sink.name for sink in delivery.state().sinks] == ["webhook-2"]
         faults.codes = ["one", "two"]
         await eventually(lambda: delivery.counters.delivered == 2)

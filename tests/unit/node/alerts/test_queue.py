@@ -199,11 +199,11 @@ def test_unreachable_sink_does_not_use_the_capacity_of_other_sinks(queue):
     assert conserved(queue)
 
 
-def test_queue_falls_back_to_memory_if_its_file_cannot_be_opened(tmp_path, caplog):
+def test_queue_falls_back_to_memory_if_its_file_cannot_be_opened(tmp_path, caplog, text_snapshot):
     with AlertQueue.open(tmp_path / "missing" / "alerts.sqlite") as queue:
         queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
         assert queue.counters().waiting == 1
-    assert "until the next start alerts are kept in memory" in caplog.text
+    assert caplog.messages[-1].rpartition("; ")[2] == text_snapshot
 
 
 def about(alert, **changes):

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import NodeStatus
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand
@@ -92,7 +93,7 @@ async def test_node_without_a_coordinator_redelivers_on_its_own_schedule(start: 
 
 
 async def test_coordinator_command_respects_suspension_term_and_last_run(
-    start: Start, alone: MemoryWorld, receiver: Receiver
+    start: Start, alone: MemoryWorld, receiver: Receiver, text_snapshot: SnapshotAssertion
 ) -> None:
     found = await start(suspend=True)
     await add_dead_letters(found, 5)
@@ -104,8 +105,10 @@ async def test_coordinator_command_respects_suspension_term_and_last_run(
     found = await start(interval="24h")
     await add_dead_letters(found, 1)
     async with alone.nodes["v0"].client(patience=0) as client:
-        with pytest.raises(AgentWorldError, match="a coordinator of term 4 has taken over"):
+        with pytest.raises(AgentWorldError) as caught:
             await client.command_alerts(signed_command(term=3))
+        assert "4" in caught.value.message
+        assert str(caught.value) == text_snapshot
         # After its status is lost or restored, a coordinator sends no last run or an old one. The node uses its own.
         assert (await client.command_alerts(signed_command(term=4, last_ms=5)))["letters"] == 0
         assert (found.state().dead, found.state().replay.last_ms > 5) == (1, True)
@@ -113,19 +116,23 @@ async def test_coordinator_command_respects_suspension_term_and_last_run(
 
 
 @pytest.mark.parametrize(
-    ("changes", "says"),
+    ("changes", "field"),
     [
-        ({"by": "gov"}, "key_id"),
-        ({"node_id": "v1"}, "is another node"),
-        ({"world_id": "elsewhere"}, "is another world"),
-        ({"expires_at_ms": 5}, "is over, or too far ahead"),
-        ({"action": 9}, "is no action"),
+        pytest.param({"by": "gov"}, "key_id", id="key"),
+        pytest.param({"node_id": "v1"}, "node_id", id="node"),
+        pytest.param({"world_id": "elsewhere"}, "world_id", id="world"),
+        pytest.param({"expires_at_ms": 5}, "expires_at_ms", id="expiry"),
+        pytest.param({"action": 9}, "action", id="action"),
     ],
 )
-async def test_invalid_command_is_refused(node: RunningNode, changes: dict[str, Any], says: str) -> None:
+async def test_invalid_command_is_refused(
+    node: RunningNode, changes: dict[str, Any], field: str, text_snapshot: SnapshotAssertion
+) -> None:
     async with node.client(patience=0) as client:
-        with pytest.raises(AgentWorldError, match=says):
+        with pytest.raises(AgentWorldError) as caught:
             await client.command_alerts(signed_command(**changes))
+        assert caught.value.field.endswith(field)
+        assert caught.value.message == text_snapshot
 
 
 async def test_manual_commands_redeliver_drop_and_test_sinks(
@@ -150,18 +157,24 @@ async def test_manual_commands_redeliver_drop_and_test_sinks(
         assert said.accepted == said.delivered + said.pending + said.dead + said.dropped == 4
 
 
-async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(start: Start) -> None:
+async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(
+    start: Start, text_snapshot: SnapshotAssertion
+) -> None:
     found = await start(adaptive=True, interval="24h", maxPerRun=2)
     await add_dead_letters(found, 40)
     await eventually(lambda: found.delivery.counters.replayed)
     state = found.state().replay
     assert state.replayed == 3
-    assert state.decision == "3 a run, streak 3: 40 alerts and letters wait"
+    assert state.decision == text_snapshot
 
 
 @pytest.mark.slow
-async def test_gateway_refers_alert_requests_to_a_validator(alone: MemoryWorld) -> None:
+async def test_gateway_refers_alert_requests_to_a_validator(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     (gateway,) = await alone.start("g0")
     async with gateway.client(patience=0) as client:
-        with pytest.raises(AgentWorldError, match="ask a validator"):
+        with pytest.raises(AgentWorldError) as caught:
             await client.dead_letters()
+        assert caught.value.code == "not_found"
+        assert str(caught.value) == text_snapshot

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.alerts.rules import CRITICAL, WARN, Alert
@@ -45,7 +46,9 @@ def open_alerts(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
 
 
 @pytest.mark.slow
-async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(world: MemoryWorld) -> None:
+async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     quorum = (WORLD, "quorum_at_risk")
     await world.nodes.pop("b-1").stop()
     await asyncio.sleep(AT_RISK_SECONDS - 10)
@@ -54,13 +57,13 @@ async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_va
     assert [list(open_alerts(world, name)) for name in ("a-0", "c-0")] == [[quorum], [quorum]]
     assert set(open_alerts(world, "b-0")) == {quorum, ("b-1", "reconcile_silent")}
     assert open_alerts(world, "a-0")[quorum].severity == WARN
-    assert open_alerts(world, "a-0")[quorum].message.endswith("3 are needed, without b-1; tell party b")
-    assert open_alerts(world, "b-0")[quorum].message.endswith("without b-1; see to b-1")
+    assert open_alerts(world, "a-0")[quorum].message == text_snapshot(name="another party's validator")
+    assert open_alerts(world, "b-0")[quorum].message == text_snapshot(name="own validator")
     assert "agentworld_spare_votes 0" in (await get(world.nodes["a-0"].url, "/metrics"))[1]
 
     await world.nodes.pop("c-0").stop()
     await eventually(lambda: open_alerts(world, "a-0")[quorum].severity == CRITICAL)
-    assert open_alerts(world, "a-0")[quorum].message.startswith("no block can be decided: 2 votes are in step")
+    assert open_alerts(world, "a-0")[quorum].message == text_snapshot(name="quorum lost")
     await world.start("b-1", "c-0")
     await eventually(lambda: quorum not in open_alerts(world, "a-0"))
 
@@ -76,14 +79,18 @@ async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_th
     assert open_alerts(world, "c-0")[subject].message.endswith("agentworld evidence")
 
 
-async def test_commands_report_that_a_shared_world_has_no_sequencer(world: MemoryWorld) -> None:
+async def test_commands_report_that_a_shared_world_has_no_sequencer(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     async def run(*words: str) -> Result:
         return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--gateway", world.nodes["a-0"].url])
 
-    assert "none: the validators propose in turn" in (await run("consensus", "status")).output
+    lines = (await run("consensus", "status")).output.splitlines()
+    assert [" ".join(line.split()) for line in lines if "lease" in line.lower()] == text_snapshot
     refused = await run("writer", "transfer", "--to", "b-0")
     assert refused.exit_code
-    assert "this world has no writer lease" in refused.output
+    assert " ".join(refused.output.split()) == text_snapshot
     wish = add_signature(WriterTransfer(WORLD, "b-0", 0, now_ms() + 1000, ()), signer("gov"))
-    with pytest.raises(Unsupported, match="propose in turn"):
+    with pytest.raises(Unsupported) as caught:
         await world.nodes["a-0"].node.handover.transfer(wish)
+    assert str(caught.value) == text_snapshot

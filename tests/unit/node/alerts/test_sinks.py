@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.alerts.rules import Alert
 from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, SecretEntry, SinkSpec, WebSink
@@ -98,7 +99,7 @@ async def test_webhook_request_has_a_timestamped_hmac_signature(receiver: Receiv
 
 
 async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
-    receiver: Receiver, tmp_path: Path
+    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     for secret in ("first", "second"):
         (tmp_path / "pager_token").write_text(secret)
@@ -106,7 +107,8 @@ async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
         assert receiver.requests[-1][1]["Authorization"] == f"Bearer {secret}"
     (tmp_path / "pager_token").unlink()
     error = await refusal(receiver.url, secrets=tmp_path, secret_ref=REF)
-    assert "the Secret pager has no key token" in error.message
+    assert ("pager" in error.message, "token" in error.message) == (True, True)
+    assert error.message == text_snapshot
     assert error.sink_unavailable
 
 
@@ -131,21 +133,23 @@ async def test_ends_at_is_never_before_starts_at(receiver: Receiver) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "closed", "says"),
+    ("answer", "closed"),
     [
-        ({"status": 400, "text": "no such field"}, False, "answered 400: no such field"),
-        ({"status": 401, "text": "who are you"}, True, "answered 401: who are you"),
-        ({"status": 500}, True, "answered 500"),
-        ({"status": 307, "headers": {"Location": "http://127.0.0.1:1"}}, True, "answered 307"),
-        ({"text": " <!DOCTYPE html><html>Log in", "content_type": "text/html"}, True, "answered 200: a web page"),
+        pytest.param({"status": 400, "text": "no such field"}, False, id="400"),
+        pytest.param({"status": 401, "text": "who are you"}, True, id="401"),
+        pytest.param({"status": 500}, True, id="500"),
+        pytest.param({"status": 307, "headers": {"Location": "http://127.0.0.1:1"}}, True, id="307"),
+        pytest.param({"text": " <!DOCTYPE html><html>Log in", "content_type": "text/html"}, True, id="html"),
     ],
 )
 async def test_error_response_is_attributed_to_the_alert_or_to_the_sink(
-    receiver: Receiver, answer: dict[str, Any], closed: bool, says: str
+    receiver: Receiver, answer: dict[str, Any], closed: bool, text_snapshot: SnapshotAssertion
 ) -> None:
     receiver.answer = answer
     error = await refusal(receiver.url + "/a-secret-path")
-    assert (error.sink_unavailable, says in error.message) == (closed, True), error.message
+    assert error.sink_unavailable == closed
+    assert f" {answer.get('status', 200)}" in error.message
+    assert error.message == text_snapshot
     assert "a-secret-path" not in error.message
     assert len(receiver.requests) == 1
 
@@ -170,7 +174,9 @@ async def test_retry_after_header_is_parsed_and_capped(
     assert (error.sink_unavailable, error.retry_after_ms) == (True, wait_ms)
 
 
-async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable() -> None:
+async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -187,16 +193,19 @@ async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(
             assert says in error.message
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
-        assert "nothing runs there" in (await refusal(f"http://127.0.0.1:{unused.getsockname()[1]}/")).message
+        assert (await refusal(f"http://127.0.0.1:{unused.getsockname()[1]}/")).message == text_snapshot
 
 
-async def test_dns_failure_marks_the_sink_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dns_failure_marks_the_sink_unavailable(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     async def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", unknown)
     error = await refusal("http://pager.invalid/hook")
-    assert error.message == "no answer from pager.invalid: there is no host of this name"
+    assert "pager.invalid" in error.message
+    assert error.message == text_snapshot
     assert error.sink_unavailable
 
 
@@ -204,14 +213,14 @@ async def test_malformed_url_marks_the_sink_unavailable() -> None:
     assert (await refusal("http://[::1")).sink_unavailable
 
 
-@pytest.mark.parametrize(("secret", "says"), [(b"\xff\xfe", "answered 401"), (b"two\nlines", "no answer")])
+@pytest.mark.parametrize(("secret", "is_sent"), [(b"\xff\xfe", True), (b"two\nlines", False)])
 async def test_malformed_secret_is_reported_as_a_sink_failure(
-    receiver: Receiver, tmp_path: Path, secret: bytes, says: str
+    receiver: Receiver, tmp_path: Path, secret: bytes, is_sent: bool
 ) -> None:
     (tmp_path / "pager_token").write_bytes(secret)
     receiver.answer = {"status": 401}
     error = await refusal(receiver.url, "alertmanager", secrets=tmp_path, secret_ref=REF)
-    assert says in error.message, error.message
+    assert (bool(receiver.requests), " 401" in error.message) == (is_sent, is_sent), error.message
 
 
 SECRET_URLS = (
@@ -278,7 +287,7 @@ async def test_proxy_is_used_only_for_external_hosts(
 
 
 async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setenv("http_proxy", receiver.url.replace("//", "//us:GEHEIM@"))
     monkeypatch.setattr(module, "_is_internal_host", lambda _host: asyncio.sleep(0, result=False))
@@ -286,7 +295,7 @@ async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
     ((_, headers, _),) = receiver.requests
     assert (headers["Host"], "Proxy-Authorization" in headers) == ("hooks.invalid", True)
     receiver.answer = {"status": 502}
-    assert "hooks.invalid by the proxy 127.0.0.1:" in (await refusal("http://hooks.invalid/hook")).message
+    assert (await refusal("http://hooks.invalid/hook")).message == text_snapshot
     assert "GEHEIM" not in (await refusal("http://hooks.invalid/hook")).message
 
 

@@ -10,6 +10,9 @@ const { contentId, decode, encode, fromJson, hex, signAction, toJson, unhex } = 
 const { Scene, filterIdOf, describeRow, formatValue } = await read("world");
 const { diffTableRows, diffScenes, diffValues } = await read("changes");
 const { checkBlock, checkNextDirectory, MESSAGE_FIELDS, verifySignature, decodeMessage, verifyStateProof } = await read("proof");
+const { SENTENCES } = await read("sentences");
+// The sentence for an event kind, with `values` in its placeholders and without the optional parts.
+const sentence = (kind, ...values) => SENTENCES[kind].replace(/\[.*?\]/g, "").replace(/\{\w+\}/g, () => values.shift());
 const wire = JSON.parse(readFileSync(vectors));
 
 function real(value) {
@@ -122,7 +125,7 @@ const [root, key] = [contentId(found[0]), new TextEncoder().encode("object/lamp"
 assert.equal(decode(verifyStateProof(root, key, found)).owner, "ada");
 assert.equal(verifyStateProof(root, key.subarray(1), found), null);
 assert.equal(verifyStateProof(contentId(missing[0]), new TextEncoder().encode("nothing"), missing), null);
-assert.throws(() => verifyStateProof(contentId(missing[0]), new TextEncoder().encode("agent/ada"), missing), /too early/);
+assert.throws(() => verifyStateProof(contentId(missing[0]), new TextEncoder().encode("agent/ada"), missing), /incomplete/);
 for (const nodes of [missing, [...found, ...found], []]) assert.throws(() => verifyStateProof(root, key, nodes));
 
 // A scene only lists the blocks up to its initial height, and applies later blocks to its state.
@@ -140,9 +143,9 @@ scene.add(block(2, [did("a", "ada", "agent.move"), did("b", "bob", "message.send
 ]));
 assert.deepEqual(scene.agents.get("ada"), [3, 4]);
 assert.deepEqual(scene.eventRows.map((row) => [row.height, row.actor, ...describeRow(row)]), [
-  [1, "ada", "moved to 0, 0"],
-  [2, "ada", "moved to 3, 4"],
-  [2, "bob", "message.send", "refused: nobody is not registered"],
+  [1, "ada", sentence("agent.moved", "0, 0")],
+  [2, "ada", sentence("agent.moved", "3, 4")],
+  [2, "bob", "message.send", sentence("action.rejected", "nobody is not registered")],
 ]);
 const sold = { module_id: "market", kind: "market.traded", payload: { price: 11 }, trace_id: "c" };
 const kept = { module_id: "market", state: "820b8101" };
@@ -159,7 +162,7 @@ const earned = { module_id: "bank", kind: "bank.earned", payload: { gold: 2n ** 
 rich.add(block(1, [], [event("module.emitted", earned, ""),
   event("module.state_updated", { module_id: "bank", state: hex(encode({ gold: 2n ** 60n + 1n })) }, "")]));
 assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], [[1, 2n ** 60n + 1n]]]);
-assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b nothing");
+assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b none");
 assert.deepEqual([formatValue(unhex("6c616b65")), formatValue(unhex("00ff"))], ["lake", "2 bytes"]);
 
 // The intermediate steps of a proposal are hidden by default. Its application and refused actions are always shown.
@@ -196,7 +199,7 @@ assert.deepEqual(changed.map(({ kind, id, path, before, after }) => [kind, id, p
   ["module", "lake", ["fish"], 10, 8],
   ["object", "lamp", ["lit"], false, true],
   ["agent", "ada", ["position"], [0, 0], [3, 4]],
-  ["agent", "ada", ["has", "power"], 7, 5],
+  ["agent", "ada", ["resources", "power"], 7, 5],
 ]);
 
 // Row counts come from the state, and must be read again after rows have changed.
@@ -307,5 +310,5 @@ village.add(block(9, [], [event("resources.granted", { agent_id: "eve", kind: "p
   event("module.rows_changed", { module_id: "town", rows: { "map/wood/1": null, "offers/a": 1, "in no table": 1 } }, "")]));
 assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places().map(({ id }) => id)], [0, false, ["lamp"]]);
 assert.deepEqual(village.resources.get("eve"), { power: 5 }, "they wait for her");
-assert.deepEqual(describeRow(village.eventRows.at(-1)), ["eve was removed by law: debts"]);
+assert.deepEqual(describeRow(village.eventRows.at(-1)), [sentence("agent.left by a module", "eve", "law", "debts")]);
 assert.deepEqual((await read("changes")).pairTableRows(village, still).unread, ["town/offers"]);

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_node.api import status
@@ -28,10 +30,15 @@ async def fetch_consensus(world: MemoryWorld, name: str) -> dict[str, Any]:
         return await client.consensus()
 
 
-async def wait_for_verdict(world: MemoryWorld, name: str, message: str) -> dict[str, Any]:
-    """Wait until a node's progress verdict has the given message, and return its consensus document."""
+async def wait_for_verdict(world: MemoryWorld, name: str, state: str, *validators: str) -> dict[str, Any]:
+    """Wait until a node's verdict has this state and names exactly these validators. Return its consensus document."""
     progress = world.nodes[name].node.progress
-    await eventually(lambda: progress.verdict().message == message, what=f"{name} says: {message}")
+
+    def is_reached() -> bool:
+        verdict = progress.verdict()
+        return (verdict.state, *re.findall(r"\bv\d\b", verdict.message)) == (state, *validators)
+
+    await eventually(is_reached, what=f"{name} reports {state}")
     return await fetch_consensus(world, name)
 
 
@@ -40,16 +47,16 @@ async def invoke(*words: str) -> Result:
 
 
 @pytest.mark.slow
-async def test_idle_world_is_reported_as_idle(tmp_path: Path) -> None:
+async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
         writer = await eventually(world.writer, what="a writer")
         await world.commit("v0", registrations(2)[1])
         v0 = world.nodes["v0"].node
         await eventually(lambda: v0.lease is not None and v0.lease.view == (1, writer), what="v0 sees the lease")
-        found = await wait_for_verdict(world, "v0", "idle: no actions wait")
-        assert found["verdict"] == {
-            "state": "Idle", "message": "idle: no actions wait", "stalled": False, "waited_ms": 0,
-        }  # fmt: skip
+        found = await wait_for_verdict(world, "v0", "Idle")
+        message = found["verdict"]["message"]
+        assert message == text_snapshot
+        assert found["verdict"] == {"state": "Idle", "message": message, "stalled": False, "waited_ms": 0}
         assert found["height"] == found["head"]["height"] + 1
         assert found["head"]["since_ms"] < 60_000
         assert found["votes"] is True
@@ -60,20 +67,21 @@ async def test_idle_world_is_reported_as_idle(tmp_path: Path) -> None:
         assert 0 < lease["expires_in_ms"] <= 3000
         async with world.nodes["v0"].client() as client:
             status = await client.status()
-        assert status["consensus"] == {"state": "Idle", "message": "idle: no actions wait", "stalled": False}
+        assert status["consensus"] == {"state": "Idle", "message": message, "stalled": False}
 
-        observer = await wait_for_verdict(world, "g0", "idle: no actions wait")
+        observer = await wait_for_verdict(world, "g0", "Idle")
+        assert observer["verdict"]["message"] == message
         assert (observer["votes"], observer["step"]) == (False, None)
         shown = await invoke("--gateway", world.nodes["g0"].url)
         assert shown.exit_code == 0, shown.output
-        assert "ok idle: no actions wait" in shown.output
-        assert "g0 does not vote; what a validator sees, it says itself: v0, v1, v2, v3" in shown.output
+        assert f"ok {message}" in shown.output
+        assert [line.strip() for line in shown.output.splitlines() if "v0, v1, v2, v3" in line] == text_snapshot
         assert len(shown.output.splitlines()) <= 24, "one screen"
 
 
 @pytest.mark.slow
 async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         # A validator proposes only after comparing revocations with a quorum, so a third one runs at first.
@@ -83,9 +91,9 @@ async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
         await third.stop()
         async with world.nodes["v0"].client() as client:
             await client.submit(registrations(1)[1])
-        message = "2 of 4 validators are in touch and 3 are needed: no v2, v3"
-        found = await wait_for_verdict(world, "v1", message)
-        assert found["verdict"]["state"] == "NoQuorum"
+        found = await wait_for_verdict(world, "v1", "NoQuorum", "v2", "v3")
+        message = found["verdict"]["message"]
+        assert message == text_snapshot
         assert [row["in_touch"] for row in found["validators"]] == [True, True, False, False]
         assert found["pool"] == {"actions": 1}
         now = progress_module.monotonic_ms
@@ -95,16 +103,16 @@ async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
         assert found["verdict"]["waited_ms"] >= 11_000
         assert "agentworld_stalled 1.0\n" in (await get(world.nodes["v1"].url, "/metrics"))[1]
         shown = await invoke("--gateway", world.nodes["v1"].url)
-        assert f"stalled {message} (for 1" in shown.output
+        assert re.search(rf"stalled {re.escape(message)} \(\D*1\d", " ".join(shown.output.split()))
 
         await world.start("v2")
         await world.height(1, "v0", "v1", "v2")
-        found = await wait_for_verdict(world, "v1", "idle: no actions wait")
+        found = await wait_for_verdict(world, "v1", "Idle")
         assert found["verdict"]["stalled"] is False
 
 
 @pytest.mark.slow
-async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path) -> None:
+async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
         await world.start("v0", "v1", "v2")
@@ -115,10 +123,8 @@ async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path) -> Non
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])
         missing = sorted(("v3", silent))
-        found = await wait_for_verdict(
-            world, other, f"waits for 1 more of 3 votes of the first phase (prevotes): {', '.join(missing)} missing"
-        )
-        assert found["verdict"]["state"] == "Prevotes"
+        found = await wait_for_verdict(world, other, "Prevotes", *missing)
+        assert found["verdict"]["message"].replace(silent, "<silent>") == text_snapshot
         assert found["missing"]["prevotes"] == missing
         assert found["proposer"] == writer
         votes = {row["validator_id"]: row["prevote"] for row in found["validators"]}
@@ -126,7 +132,7 @@ async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path) -> Non
             name: None if name in missing else {"block_hash": found["proposal"]} for name in ("v0", "v1", "v2", "v3")
         }
         shown = await invoke("--gateway", world.nodes[other].url)
-        assert f"deciding {found['verdict']['message']}" in shown.output
+        assert f"deciding {found['verdict']['message']}" in " ".join(shown.output.split())
         as_json = await invoke("--gateway", world.nodes[other].url, "--output", "json")
         assert json.loads(as_json.output)["height"] == 1
 
@@ -138,15 +144,17 @@ async def test_unknown_local_node_is_refused(tmp_path: Path, monkeypatch: pytest
     assert result.exit_code == FAILED
 
 
-async def test_unresponsive_node_is_reported_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_node_is_reported_after_a_timeout(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     """The kernel still accepts connections for a frozen process, which then never responds."""
     monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
     async with silent_server() as url:
         shown = await invoke("--gateway", url)
     assert shown.exit_code == NO_ANSWER, shown.output
     said = " ".join(shown.stderr.split())
-    assert f"no answer from {url} in time" in said
-    assert "it may be stopped, overloaded or cut off; ask another node" in said
+    assert url in said
+    assert said == text_snapshot
 
 
 @contextlib.asynccontextmanager

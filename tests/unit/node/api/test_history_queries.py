@@ -11,6 +11,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.history import state_at
 from agentworld_client.gateway import GatewayClient
@@ -75,13 +76,13 @@ class TestPastStates:
         assert [("value" in entry, entry["before"]["position"]) for entry in back["entries"]] == [(False, [0, 0])]
 
     async def test_long_replay_is_spread_over_several_requests(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch
+        self, http: Http, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", 1)
         await walk(http, 6)
         status, body = await http.get("/v1/state/agent/ada?height=5")
         assert (status, body["error"]["retryable"]) == (503, True)
-        assert "is at height 4" in body["error"]["message"]
+        assert body["error"]["message"] == text_snapshot
         assert (await http.get("/v1/state/agent/ada?height=5"))[1]["value"]["position"] == [5, 0]
 
     @pytest.mark.parametrize("damaged", [False, True])
@@ -116,11 +117,11 @@ class TestPastStates:
         await alone.start("v0", retain_snapshots=1)
         await eventually(lambda: {file.name for file in folder.glob("[0-9]*")} >= {"3", "6", "9", "12"}, what="files")
 
-    async def test_future_or_negative_height_is_refused(self, http: Http) -> None:
+    async def test_future_or_negative_height_is_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
         await walk(http, 1)
         status, body = await http.get("/v1/state?height=2")
         assert (status, body["error"]["field"]) == (404, "block")
-        assert "the newest height is 1" in body["error"]["message"]
+        assert body["error"]["message"] == text_snapshot
         assert error_of(await http.get("/v1/state?height=-1")) == (400, "invalid_field", "height")
 
     async def test_cache_of_past_states_is_bounded(

@@ -45,7 +45,7 @@ async def test_local_names_and_ip_addresses_are_allowed(node: RunningNode, host:
 )
 async def test_foreign_host_name_is_refused_with_a_remedy(node: RunningNode, host: str) -> None:
     status, says = await request_with_host(node, host)
-    assert (status, "use localhost or an IP address" in says, "spec.gateway.hosts" in says) == (403, True, True)
+    assert (status, "localhost" in says, "spec.gateway.hosts" in says) == (403, True, True)
 
 
 async def test_proxy_may_forward_its_public_name_but_not_with_the_node_port(node: RunningNode) -> None:

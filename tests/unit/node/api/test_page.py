@@ -9,6 +9,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
@@ -48,11 +49,15 @@ async def test_page_can_be_disabled(alone: MemoryWorld) -> None:
                 assert "spec.gateway.page" in (await response.json())["error"]["remedy"]
 
 
-async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(alone: MemoryWorld) -> None:
+async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     (node,) = await alone.start("g0", roles=("storage",))
     async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
         assert (response.status, response.content_type) == (200, "text/plain")
-        assert "g0 is no gateway of the world aurora" in await response.text()
+        notice = await response.text()
+    assert "g0" in notice
+    assert notice == text_snapshot
 
 
 @pytest.mark.slow

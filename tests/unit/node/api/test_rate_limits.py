@@ -10,6 +10,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
@@ -59,7 +60,7 @@ def refused(node: RunningNode) -> str:
 
 
 async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(
-    alone: MemoryWorld, clock: list[int]
+    alone: MemoryWorld, clock: list[int], text_snapshot: SnapshotAssertion
 ) -> None:
     (node,) = await alone.start("g0", **SLOW)
     _, actions = registrations(5)
@@ -68,7 +69,7 @@ async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(
         assert (response.status, response.headers["Retry-After"]) == (429, "1")
         error = (await response.json())["error"]
     assert (error["code"], error["retryable"], error["retry_after_ms"]) == ("rate_limited", True, 250)
-    assert error["message"] == "this address may submit 4 actions a second, and 3 at once"
+    assert error["message"] == text_snapshot
     assert refused(node) == 'agentworld_actions_refused_total{code="rate_limited"} 1.0'
     clock[0] += 249
     assert await status(node, actions[3]) == 429

@@ -10,6 +10,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_client import description
@@ -115,21 +116,23 @@ async def inspect_rows(town: RunningNode, *words: str) -> Any:
 
 
 @pytest.mark.slow
-async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode) -> None:
+async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_snapshot: SnapshotAssertion) -> None:
     found, _ = await inspect_rows(town)
     assert found["tables"] == [{"module": "town", "table": "players", "rows": 303}]
     assert (await inspect_rows(town, "town"))[0] == found
     found, text = await inspect_rows(town, "town", "players", "--begins", "p1", "--limit", "2")
     assert (found["count"], found["rows"], found["next"]) == (303, {"p100": {"gold": 4}, "p101": {"gold": 4}}, "p101")
     assert "agentworld inspect rows town players --begins p1 --after p101 --gateway http" in text
-    assert "not proved" in text
+    assert remarks(text) == text_snapshot(name="latest state")
     found, text = await inspect_rows(town, "town", "players", "--after", "p298", "--height", str(town.height))
     assert (found["rows"], found["next"]) == ({"p299": {"gold": 4}}, None)
-    assert "rebuilt from journals" in text
+    assert remarks(text) == text_snapshot(name="past state")
     assert (await inspect_rows(town, "town", "nobody"))[0]["rows"] == {}
 
 
-async def test_description_and_submit_help_list_the_actions_of_modules(town: RunningNode) -> None:
+async def test_description_and_submit_help_list_the_actions_of_modules(
+    town: RunningNode, text_snapshot: SnapshotAssertion
+) -> None:
     async with town.client() as client:
         said = await client.description()
     module = said["modules"]["town"]
@@ -141,12 +144,9 @@ async def test_description_and_submit_help_list_the_actions_of_modules(town: Run
         words = ("submit", *words, "--gateway", town.url)
         return (await asyncio.to_thread(CliRunner().invoke, app, words)).output
 
-    assert await shown("--help", "town.join") == (
-        "town.join '{}'  Live in the town.  (town)\n"
-        "gold  a whole number from 1 to 99; to begin with; may be left out, for 10\n"
-    )
-    assert "town.name '{}'  Nobody has said what it takes." in await shown("town.name", "-h")
-    assert "agent.move '{\"to\": [3, 4]}'  Go to a place." in await shown("--help", "agent.move")
+    assert await shown("--help", "town.join") == text_snapshot(name="described action")
+    assert await shown("town.name", "-h") == text_snapshot(name="undescribed action")
+    assert await shown("--help", "agent.move") == text_snapshot(name="built-in action")
     assert "message.send" in await shown("--help", "town.jion")
     assert json.loads(await shown("--help", "town.join", "-o", "json"))["town"] == module["actions"]["town.join"]
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import aiohttp
 import jsonschema  # type: ignore[import-untyped]
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
@@ -201,7 +202,7 @@ class TestSubmit:
         answer = await http.post("/v1/actions", encode(sign_action(action, signer(actor))))
         assert error_of(answer) == (status, code, field)
 
-    async def test_wrong_key_and_used_nonce_are_refused(self, http: Http) -> None:
+    async def test_wrong_key_and_used_nonce_are_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
         ada = agent("ada")
         register = ada.act("agent.register", {"position": [0, 0]})
         await committed(http, register)
@@ -210,7 +211,7 @@ class TestSubmit:
         reused = dataclasses.replace(ada.act("agent.move", {"to": [1, 1]}), nonce=register.nonce)
         answer = await http.post("/v1/actions", encode(sign_action(reused, signer("ada"))))
         assert error_of(answer) == (409, "nonce_used", "nonce")
-        assert "a later action of the agent was executed before" in str(answer)
+        assert answer[1]["error"]["message"] == text_snapshot
 
     @pytest.mark.slow
     @pytest.mark.parametrize(
@@ -649,8 +650,9 @@ class TestEventStream:
         kind, data = last.split("\n")
         assert (kind, json.loads(data.removeprefix("data:"))["error"]["code"]) == ("event: problem", "blob_not_found")
         async with GatewayClient(http.url, patience=0) as client:
-            with pytest.raises(GatewayError, match="no such blob"):
+            with pytest.raises(GatewayError) as caught:
                 await anext(client.events(2))
+            assert caught.value.code == "blob_not_found"
 
 
 class TestControlApi:

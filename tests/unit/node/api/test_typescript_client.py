@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
@@ -33,6 +34,11 @@ pytestmark = [
 ]
 
 
+def thrown_message(printed: str) -> str:
+    """Return the message of the uncaught error in the output of Node.js, without the source line and stack trace."""
+    return re.findall(r"^\w*Error(?: \[\w+\])?: (.*)", printed, re.MULTILINE)[0]
+
+
 @pytest.mark.slow
 async def test_readme_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
     programs = re.findall(r"```js\n(import .+?)```", (ROOT / CLIENT / "README.md").read_text(), re.DOTALL)
@@ -52,7 +58,9 @@ async def test_committed_bundle_matches_the_build_output(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-async def test_prover_refuses_a_gateway_with_another_genesis(node: RunningNode, tmp_path: Path) -> None:
+async def test_prover_refuses_a_gateway_with_another_genesis(
+    node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
     program = f"""
@@ -61,18 +69,22 @@ await new Prover("{"0" * 64}", "{node.url}").head();
 """
     status, printed = await run(tmp_path, program)
     assert status == 1
-    assert "the gateway has another genesis" in printed
+    assert thrown_message(printed) == text_snapshot
 
 
 @pytest.mark.parametrize("gateway", ["", "localhost:8080"])
-async def test_invalid_gateway_address_fails_immediately(tmp_path: Path, gateway: str) -> None:
+async def test_invalid_gateway_address_fails_immediately(
+    tmp_path: Path, gateway: str, text_snapshot: SnapshotAssertion
+) -> None:
     program = f'import {{ follow }} from "agent-world"; await follow({{ gateway: "{gateway}" }}).next();'
     status, printed = await run(tmp_path, program)
     assert status == 1
-    assert "give one such as http://127.0.0.1:8080" in printed
+    assert thrown_message(printed) == text_snapshot
 
 
-async def test_python_and_javascript_read_each_others_key_files(tmp_path: Path) -> None:
+async def test_python_and_javascript_read_each_others_key_files(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     keys.save(signer("ada"), tmp_path / "ada.pem")
     program = f"""
 import {{ readFileSync, writeFileSync }} from "node:fs";
@@ -86,7 +98,7 @@ await readKey("no key");
     ours = [signer("ada").public_key.hex(), keys.load(tmp_path / "ivy.pem").public_key.hex()]
     assert printed.startswith(" ".join(ours))
     assert status == 1
-    assert "is no file of a private Ed25519 key" in printed
+    assert thrown_message(printed) == text_snapshot
 
 
 async def test_a_refused_action_has_a_code(node: RunningNode, tmp_path: Path) -> None:

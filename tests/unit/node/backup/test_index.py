@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from obstore.store import MemoryStore
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket import layout
 from agentworld_client.bucket import source as bucket_source
@@ -123,10 +124,13 @@ async def test_a_deleted_page_is_treated_as_a_gap(store: ObjectStore) -> None:
 
 
 @pytest.mark.parametrize("height", [3, 9, 14])
-async def test_a_divergent_history_is_rejected(store: ObjectStore, height: int) -> None:
+async def test_a_divergent_history_is_rejected(
+    store: ObjectStore, height: int, text_snapshot: SnapshotAssertion
+) -> None:
     await node(store, 10).append_through(10)
-    with pytest.raises(DivergentHistory, match="has other blocks of this world, from height"):
+    with pytest.raises(DivergentHistory) as caught:
         await node(store, height, history="other").load()
+    assert str(caught.value) == text_snapshot
     assert await noted(store) == 10
 
 
@@ -138,41 +142,52 @@ async def test_has_keys_is_true_after_the_key_backup_is_uploaded(store: ObjectSt
     assert await store.get(f"{GENESIS}/keys/1-ab.age") == b"abc"
 
 
-async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(store: ObjectStore) -> None:
-    with pytest.raises(NotFound, match="there is no such world in the bucket"):
+async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(
+    store: ObjectStore, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(NotFound) as caught:
         await find_genesis(store)
+    assert str(caught.value) == text_snapshot
     await node(store, 1).append_through(1)
     assert await find_genesis(store) == GENESIS
     await store.put(f"{'cd' * 32}/blocks/000000000001", b"")
-    with pytest.raises(InvalidField, match=f"say which: {GENESIS}, {'cd' * 32}"):
+    with pytest.raises(InvalidField) as caught:
         await find_genesis(store)
+    assert f"{GENESIS}, {'cd' * 32}" in str(caught.value)
+    assert str(caught.value) == text_snapshot
     assert await find_genesis(store, "cd" * 32) == "cd" * 32
 
 
-async def test_an_empty_page_is_reported_by_name(store: ObjectStore) -> None:
+async def test_an_empty_page_is_reported_by_name(store: ObjectStore, text_snapshot: SnapshotAssertion) -> None:
     await store.put(page_name(GENESIS, 1), b"")
-    with pytest.raises(InvalidField, match=r"blocks/000000000001: is an empty list of blocks"):
+    with pytest.raises(InvalidField) as caught:
         await BucketSource(store, GENESIS).tip()
+    assert "blocks/000000000001" in caught.value.field
+    assert str(caught.value) == text_snapshot
 
 
-async def test_oversized_objects_are_rejected(store: ObjectStore) -> None:
+async def test_oversized_objects_are_rejected(store: ObjectStore, text_snapshot: SnapshotAssertion) -> None:
     source = BucketSource(store, GENESIS)
     large = "ef" * 32
     await store.put(f"ef/{large}", b"x" * (DEFAULT_LIMIT + 1))
     await store.put(page_name(GENESIS, 1), f"{large} {large}\n".encode())
-    with pytest.raises(TooLarge, match=f"ef/{large}: is larger than the {DEFAULT_LIMIT} bytes"):
+    with pytest.raises(TooLarge) as caught:
         await source.tip()
+    assert (f"ef/{large}" in caught.value.field, str(DEFAULT_LIMIT) in caught.value.message) == (True, True)
+    assert str(caught.value) == text_snapshot
     await store.put(page_name(GENESIS, 1), b"x" * (5 * ROW_BYTES))
-    with pytest.raises(TooLarge, match=r"blocks/000000000001: is larger than"):
+    with pytest.raises(TooLarge) as caught:
         await source.header(1)
+    assert "blocks/000000000001" in caught.value.field
     await store.put(f"{GENESIS}/directories/000002", b"x" * (DEFAULT_LIMIT + 1))
-    with pytest.raises(TooLarge, match="directories/000002: is larger than"):
+    with pytest.raises(TooLarge) as caught:
         await source.directories()
+    assert "directories/000002" in caught.value.field
 
 
 @pytest.mark.slow
 async def test_the_total_size_of_key_backups_and_revocations_is_limited(
-    store: ObjectStore, monkeypatch: pytest.MonkeyPatch
+    store: ObjectStore, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setattr(bucket_source, "MAX_DOCUMENTS_BYTES", 1000)
     source = BucketSource(store, GENESIS)
@@ -181,5 +196,7 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
         await store.put(f"{GENESIS}/revocations/{number:02d}", b"x" * 100)
     copies = await source.sealed_keys()
     assert [copy[:2] for copy in copies] == [b"%02d" % number for number in range(19, 11, -1)]
-    with pytest.raises(TooLarge, match="revocations: has more than 1000 bytes"):
+    with pytest.raises(TooLarge) as caught:
         await source.revocations()
+    assert "1000" in caught.value.message
+    assert str(caught.value) == text_snapshot

@@ -19,6 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import open_store, secrets_from_directory
 from agentworld_core.errors import NotAvailable, TooLarge
@@ -80,43 +81,36 @@ async def problem(spec: ObjectStoreSpec, secrets: Path) -> str:
     assert KEY_ID not in str(caught.value)
     assert KEY not in str(caught.value)
     assert caught.value.__suppress_context__
-    return str(caught.value).partition("the bucket worlds at ")[2].partition(" ")[2]
+    return str(caught.value).replace(spec.url, "<endpoint>")
 
 
 @pytest.mark.parametrize(
-    ("answer", "says"),
+    "answer",
     [
-        (
-            refusal(403, "SignatureDoesNotMatch"),
-            "refuses the key (403 SignatureDoesNotMatch); correct secretRef or region, for which us-east-1 counts now,",
+        *(
+            pytest.param(refusal(status, code), id=code)
+            for status, code in (
+                (403, "SignatureDoesNotMatch"),
+                (403, "InvalidObjectState"),
+                (403, "SecondLevelDomainForbidden"),
+                (403, "InvalidRegion"),
+                (403, "RequestTimeTooSkewed"),
+                (403, "QuotaExceeded"),
+                (507, "XMinioStorageFull"),
+                (404, "NoSuchBucket"),
+                (301, "PermanentRedirect"),
+                (400, "AuthorizationHeaderMalformed"),
+                (400, "Odd"),
+            )
         ),
-        (refusal(403, "InvalidObjectState"), "has archived objects (403 InvalidObjectState); restore them"),
-        (
-            refusal(403, "SecondLevelDomainForbidden"),
-            "wants its name in that of the host (403 SecondLevelDomainForbidden); set pathStyle to false",
-        ),
-        (refusal(403, "InvalidRegion"), "is in another region (403 InvalidRegion); correct region"),
-        (
-            refusal(403, "RequestTimeTooSkewed"),
-            "has another time than we do (403 RequestTimeTooSkewed); correct",
-        ),
-        (refusal(403, "QuotaExceeded"), "is full (403 QuotaExceeded); make room"),
-        (refusal(507, "XMinioStorageFull"), "is full (507 XMinioStorageFull); make room"),
-        (refusal(404, "NoSuchBucket"), "does not exist (404 NoSuchBucket); make it, or correct bucket"),
-        (refusal(301, "PermanentRedirect"), "is in another region; correct region"),
-        (
-            refusal(400, "AuthorizationHeaderMalformed"),
-            "is in another region (400 AuthorizationHeaderMalformed); correct",
-        ),
-        (refusal(400, "Odd"), "cannot be used now (400 Odd); see the log"),
-        (lambda: web.Response(text="<html>hello</html>"), "gives answers that make no sense; correct endpoint"),
+        pytest.param(lambda: web.Response(text="<html>hello</html>"), id="html"),
     ],
 )
 async def test_s3_errors_are_explained_with_a_remedy(
-    store: Store, secrets: Path, answer: Callable[[], web.Response], says: str
+    store: Store, secrets: Path, answer: Callable[[], web.Response], text_snapshot: SnapshotAssertion
 ) -> None:
     store.answer = answer
-    assert (await problem(spec(store.url), secrets)).startswith(says)
+    assert await problem(spec(store.url), secrets) == text_snapshot
 
 
 async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store, secrets: Path) -> None:
@@ -164,12 +158,16 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store,
     assert last == page
 
 
-async def test_an_unreachable_endpoint_is_reported(secrets: Path, unused_tcp_port: int) -> None:
+async def test_an_unreachable_endpoint_is_reported(
+    secrets: Path, unused_tcp_port: int, text_snapshot: SnapshotAssertion
+) -> None:
     away = spec(f"http://127.0.0.1:{unused_tcp_port}")
-    assert (await problem(away, secrets)).startswith("cannot be reached; correct endpoint")
+    assert await problem(away, secrets) == text_snapshot
 
 
-async def test_an_untrusted_certificate_is_reported(secrets: Path, tmp_path: Path) -> None:
+async def test_an_untrusted_certificate_is_reported(
+    secrets: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     now = datetime.datetime.now(datetime.UTC)
     unsigned = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + datetime.timedelta(days=1))
@@ -185,7 +183,7 @@ async def test_an_untrusted_certificate_is_reported(secrets: Path, tmp_path: Pat
     await server.start_server(ssl=context)
     async with server:
         says = await problem(spec(str(server.make_url("")).rstrip("/")), secrets)
-    assert says.startswith("has a certificate that is not trusted here; let")
+    assert says == text_snapshot
 
 
 async def test_aws_environment_variables_do_not_override_the_manifest(
@@ -206,7 +204,9 @@ async def test_aws_environment_variables_do_not_override_the_manifest(
     assert "X-Amz-Security-Token" not in put.headers
 
 
-async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(store: Store, secrets: Path) -> None:
+async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(
+    store: Store, secrets: Path, text_snapshot: SnapshotAssertion
+) -> None:
     store.answer = lambda: web.Response(headers={"ETag": "x"})
     key_id = secrets / "s3_accessKeyId"
 
@@ -220,13 +220,18 @@ async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(sto
                     key_id.write_text("AKIDCHANGED")
                 await asyncio.sleep(0.02)
 
-    with pytest.raises(NotAvailable, match="gets no key"):
+    with pytest.raises(NotAvailable) as caught:
         await put_until_it_is_gone()
+    assert "secretRef" in str(caught.value)
+    assert str(caught.value) == text_snapshot
 
 
-async def test_no_request_is_sent_without_credentials(store: Store, tmp_path: Path) -> None:
-    says = "gets no key; name a Secret with accessKeyId and secretAccessKey in secretRef"
-    assert await problem(ObjectStoreSpec(bucket="worlds", endpoint=store.url), tmp_path) == says
+async def test_no_request_is_sent_without_credentials(
+    store: Store, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    says = await problem(ObjectStoreSpec(bucket="worlds", endpoint=store.url), tmp_path)
+    assert all(name in says for name in ("accessKeyId", "secretAccessKey", "secretRef"))
+    assert says == text_snapshot
     assert await problem(spec(store.url), tmp_path) == says
     assert store.requests == []
 

@@ -12,6 +12,7 @@ from typing import Any
 import obstore
 import pytest
 from obstore.store import MemoryStore
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket import layout, source
 from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
@@ -80,9 +81,11 @@ class PruningWorld:
         node = self.validator.node
         await eventually(lambda: node.bucket.uploaded_height == node.ledger.height, what="all blocks are uploaded")
 
-    async def problem(self, text: str) -> None:
+    async def problem(self, token: str) -> str:
+        """Wait until the reason why pruning is suspended contains the token, and return the reason."""
         node = self.validator.node
-        await eventually(lambda: text in node.bucket.pruning_problem, what=f"the problem '{text}'")
+        await eventually(lambda: token in node.bucket.pruning_problem, what=f"a problem with '{token}'")
+        return node.bucket.pruning_problem
 
     def objects(self) -> dict[str, bytes]:
         names = [item["path"] for item in obstore.list(self.store).collect()]
@@ -215,12 +218,12 @@ async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: Pruni
 
 
 async def test_nothing_is_pruned_if_the_bucket_drops_writes(
-    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
+    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setattr(ObjectStore, "put", lambda *_: asyncio.sleep(0))
     unpruned.store.delete(unpruned.segment_name(3))
     unpruned.configure()
-    await unpruned.problem("does not return it intact")
+    assert await unpruned.problem(unpruned.segment_name(3)) == text_snapshot
     assert unpruned.validator.node.ledger.first_height == 1
 
 
@@ -265,7 +268,9 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
-async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(pruned: PruningWorld, part: str) -> None:
+async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
+    pruned: PruningWorld, part: str, text_snapshot: SnapshotAssertion
+) -> None:
     node, objects = pruned.validator.node, pruned.objects()
     if part == "certificate":
         for name in (page_name(node.ledger.genesis_hash, 1), verified_page_name(node.ledger.genesis_hash, 1)):
@@ -274,10 +279,12 @@ async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(pruned:
     else:
         name = pruned.segment_name(3) if part == "segment" else blob_name(pruned.bundles[2].block.action_root)
         pruned.store.put(name, b"something else")
-    with pytest.raises(pruned_history.BucketUnavailable, match="pruned block 3 is missing or corrupt"):
+    with pytest.raises(pruned_history.BucketUnavailable) as caught:
         await node.history.block_events(3)
+    assert "block 3" in caught.value.message
+    assert caught.value.message.partition(" (")[0] == text_snapshot
     assert (await get(pruned.validator.url, "/v1/blocks/4"))[0] == 200
-    await pruned.problem("pruned block 3 is missing or corrupt")
+    await pruned.problem(caught.value.message.partition(" (")[0])
     await pruned.grow(16)
     await pruned.uploaded()
     await node.pruner._run_once()

@@ -12,6 +12,7 @@ from typing import Any
 import obstore
 import pytest
 from obstore.store import MemoryStore
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.delivery_spec import SecretName
@@ -110,26 +111,25 @@ async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: Memor
 
 @pytest.mark.slow
 async def test_an_object_with_the_wrong_hash_is_ignored_with_a_warning(
-    store: MemoryStore, filling: RunningNode, caplog: pytest.LogCaptureFixture
+    store: MemoryStore, filling: RunningNode, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
 ) -> None:
     blob_id = "ab" * 32
     await store.put_async(f"ab/{blob_id}", b"something else")
     with caplog.at_level(logging.WARNING):
         assert await filling.node.bucket.read([blob_id]) == {}
-    assert f"ab/{blob_id}: has other bytes than its name says; remove this object" in caplog.text
+    (warning,) = {message for message in caplog.messages if f"ab/{blob_id}" in message}
+    assert warning == text_snapshot
 
 
 async def test_a_bucket_error_is_reported_and_does_not_block_commits(
-    alone: MemoryWorld, store: MemoryStore, tmp_path: Path
+    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     (node,) = await alone.start("v0")
     use(node, tmp_path)
     await alone.commit("v0", registrations(3)[1])
     problem = await eventually(lambda: node.node.bucket.problem)
-    assert problem == (
-        "spec.storage.objectStore: the bucket worlds at http://127.0.0.1:1 gets no key; "
-        "name a Secret with accessKeyId and secretAccessKey in secretRef"
-    )
+    assert all(name in problem for name in ("spec.storage.objectStore", "http://127.0.0.1:1", "secretRef"))
+    assert problem == text_snapshot
     assert not node.node.bucket.is_complete
     assert await node.node.bucket.read(["ab" * 32]) == {}
     write_key(tmp_path)
@@ -145,6 +145,7 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     height: int,
+    text_snapshot: SnapshotAssertion,
     *,
     is_damaged: bool,
 ) -> None:
@@ -164,7 +165,8 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
     alone.material.write_settings({"reached": height})
 
     (again,) = await alone.start("v0")
-    assert "it has no block of a world" in (again.node.not_ready() or "")
+    assert again.node.sync.lost_blocks
+    assert again.node.not_ready() == text_snapshot
     use(again, tmp_path)
     await alone.height(height)
     ledger = again.node.ledger
@@ -175,7 +177,12 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
 
 @pytest.mark.slow
 async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
-    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    alone: MemoryWorld,
+    store: MemoryStore,
+    filling: RunningNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     held = asyncio.Event()
@@ -197,8 +204,8 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
     for item in obstore.list(store).collect():
         store.delete(item["path"])  # synchronously, or the node would take the remaining objects for the new bucket's
-    says = "no block is in the bucket yet: nodes have to fetch the older ones first"
-    await eventually(lambda: copy.lag_reason == says, what="what is missing is said")
+    await eventually(lambda: copy.height == 0 and copy._has_gap and copy.lag_reason, what="the gap is reported")
+    assert copy.lag_reason == text_snapshot
     assert not copy.is_complete
     await eventually(lambda: copy.has_keys, what="new keys in the bucket, all the same")
 
@@ -222,6 +229,7 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
     filling: RunningNode,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     monkeypatch.setattr(node_module, "FINAL_UPLOAD_TIMEOUT_SECONDS", 0.05)
     silent = asyncio.Event()
@@ -229,11 +237,16 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
     await grow(alone, "v0", 9)
     with caplog.at_level(logging.WARNING):
         await filling.stop()
-    assert "the bucket lacks the blocks after 7, up to 9: it did not take them within 0.05 s" in caplog.text
+    # `agentworld down` finds this line in the log by its first words.
+    assert [message for message in caplog.messages if message.startswith("the bucket lacks ")] == text_snapshot
 
 
 async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
-    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, monkeypatch: pytest.MonkeyPatch
+    alone: MemoryWorld,
+    store: MemoryStore,
+    filling: RunningNode,
+    monkeypatch: pytest.MonkeyPatch,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     silent = asyncio.Event()
     monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
@@ -242,7 +255,7 @@ async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     assert (copy.height, copy.is_complete) == (7, True)
     monkeypatch.setattr(uploader, "MAX_LAG_SECONDS", 0.0)
     assert not copy.is_complete
-    assert "the newest blocks are not in the bucket yet" in copy.lag_reason
+    assert copy.lag_reason == text_snapshot
 
 
 @pytest.mark.slow

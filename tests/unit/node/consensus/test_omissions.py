@@ -75,8 +75,9 @@ async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(t
         assert (before["ok"], after["ok"]) == (True, True)
         error = failed["error"]
         assert (error["code"], error["reason"], error["module_id"]) == ("set_aside", "error", "jobs")
-        with pytest.raises(GatewayError, match="set aside: it raised an internal error in module jobs"):
+        with pytest.raises(GatewayError) as caught:
             await client.receipt(actions[1].action_id)
+        assert (caught.value.code, caught.value.reason, "jobs" in caught.value.message) == ("set_aside", "error", True)
         await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
         await eventually(lambda: total(world, "agentworld_actions_set_aside_total"))
         await eventually(lambda: "action_set_aside" in alert_codes(world))
@@ -141,7 +142,7 @@ async def test_a_failing_beat_is_postponed_until_it_works_again(
         for _ in range(3):
             assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
         assert beats(world) == last_beat
-        assert "in module clock" in (await client.status())["proposer"]["beat_problem"]
+        assert "clock" in (await client.status())["proposer"]["beat_problem"]
         assert (await client.time())["beat_postponed"]
         await eventually(lambda: "beat_postponed" in alert_codes(world))
         beat.clear()

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts
@@ -116,7 +117,7 @@ class TestMessages:
 
     @pytest.mark.slow
     async def test_a_vote_signed_elsewhere_with_the_nodes_own_key_is_reported_in_the_status(
-        self, world: MemoryWorld, fourth: ScriptedValidator
+        self, world: MemoryWorld, fourth: ScriptedValidator, text_snapshot: SnapshotAssertion
     ) -> None:
         vote = sign(dataclasses.replace(fourth.vote(block="a" * 64), validator_id="v0"), signer("v0"))
         await fourth.send(vote)
@@ -124,7 +125,7 @@ class TestMessages:
         await eventually(lambda: node.node.validator.foreign_vote is not None)
         async with node.client() as client:
             problems = (await client.status())["signing"]["problems"]
-        assert [problem for problem in problems if "another node has the key" in problem]
+        assert problems == text_snapshot
         node.node.validator._foreign_vote = dataclasses.replace(vote, key_id="0" * 32)
         assert node.node.validator.foreign_vote is None, "no directory trusts that key"
 
@@ -317,14 +318,16 @@ class TestKeys:
         async with writer.client() as client:
             assert (await client.status())["signing"]["active_key_id"] == signer(name, 2).key_id
 
-    async def test_a_validator_without_a_key_waits_for_one(self, tmp_path: Path) -> None:
+    async def test_a_validator_without_a_key_waits_for_one(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         material = Material(tmp_path, validators=("v0",))
         (material.node_folder("v0") / "keys" / "g1.pem").unlink()
         async with memory_world(material) as world:
             node = world.nodes["v0"]
             async with node.client() as client:
                 assert (await client.status())["signing"]["voting"] is False
-                assert node.node.sequencer_blocker() == "it has no key that counts"
+                assert node.node.sequencer_blocker() == text_snapshot
                 receipts = await client.submit(registrations(1)[1])
                 material.write_keys("v0")
                 await eventually(lambda: node.height == 1)
@@ -339,6 +342,7 @@ class TestTime:
         fourth: ScriptedValidator,
         monkeypatch: pytest.MonkeyPatch,
         caplog: pytest.LogCaptureFixture,
+        text_snapshot: SnapshotAssertion,
     ) -> None:
         """Its blocks are an hour in the future and get no verdict, so the round fails and it yields the lease."""
         shorten_timeouts(world)
@@ -360,7 +364,7 @@ class TestTime:
         assert bundle is not None
         assert bundle.block.proposer_id != name
         assert bundle.block.timestamp_ms < real() + 60_000
-        assert "ahead of this node's clock" in caplog.text
+        assert {record.msg for record in caplog.records if record.funcName == "_wait_for_timestamp"} == text_snapshot
 
 
 class TestRestart:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import AgentWorldError, Busy, Expired, InvalidSignature, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
@@ -70,7 +71,7 @@ class TestSources:
 
 class TestExpiry:
     async def test_an_expired_action_is_reported_and_dropped_and_can_be_resubmitted(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         now = [1_000_000]
@@ -89,7 +90,7 @@ class TestExpiry:
             (outcome,) = await waiting
             assert isinstance(outcome, Expired)
             assert outcome.retryable
-            assert "submit it again" in str(outcome)
+            assert str(outcome) == text_snapshot
             with pytest.raises(Expired):
                 await role.receipt(register("ada").action_id)
             assert it.mempool.take_batch(now[0]) == (register("bob"),)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.hashing import digest
@@ -86,16 +87,18 @@ def test_a_damaged_or_foreign_file_is_set_aside_with_a_warning(
         assert file.load() == []
 
 
-def test_a_file_with_a_newer_format_is_set_aside_as_newer(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_with_a_newer_format_is_set_aside_as_newer(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
+) -> None:
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.path.write_bytes(document(format="agentworld-pool-2"))
     assert file.load() == []
-    assert "format 2 of a newer agent-world" in caplog.text
+    assert caplog.messages == text_snapshot
     assert (tmp_path / "pool.cbor.newer-1").exists()
 
 
 def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     disk = CrashDisk(tmp_path)
     file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
@@ -108,7 +111,8 @@ def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(
     with monkeypatch.context() as patch:
         patch.setattr(disk, "rename", refuse)
         assert file.load() == []
-    assert "cannot be set aside" in caplog.text
+    assert caplog.records[-1].levelname == "WARNING"
+    assert caplog.records[-1].msg == text_snapshot
     disk.unreadable.clear()
     assert file.load() == NEW
 

@@ -6,6 +6,7 @@ import dataclasses
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Receipt
@@ -231,7 +232,7 @@ async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
 
 
 async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     file = pool_file(tmp_path)
     file.write(kept("ada"))
@@ -247,4 +248,4 @@ async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
 
         monkeypatch.setattr(file, "write", refuse)
         await pool.save()
-    assert "could not be kept for the next start" in caplog.text
+    assert [record.msg for record in caplog.records if record.levelname == "WARNING"] == text_snapshot

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
@@ -93,12 +94,15 @@ async def test_a_stale_write_fails_even_after_its_version_was_deleted(path: Path
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
 
-async def test_read_and_write_failures_raise_not_available(path: Path, tmp_path: Path) -> None:
+async def test_read_and_write_failures_raise_not_available(
+    path: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     with pytest.raises(NotAvailable):
         await FileLeaseStore(tmp_path / "nowhere" / "lease.json").read()
     path.with_name("lease.json.000000000001").symlink_to("garbage")
-    with pytest.raises(NotAvailable, match="cannot be read"):
+    with pytest.raises(NotAvailable) as caught:
         await FileLeaseStore(path).read()
+    assert (caught.value.field, caught.value.message.partition(":")[0]) == text_snapshot
     with pytest.raises(NotAvailable):
         await FileLeaseStore(path).write(wanted("a", 1, None))
 
@@ -117,10 +121,11 @@ async def test_read_and_write_failures_raise_not_available(path: Path, tmp_path:
         "[]",
     ],
 )
-async def test_a_malformed_record_raises_not_available(path: Path, text: str) -> None:
+async def test_a_malformed_record_raises_not_available(path: Path, text: str, text_snapshot: SnapshotAssertion) -> None:
     path.with_name("lease.json.000000000001").symlink_to(text)
-    with pytest.raises(NotAvailable, match="cannot be read"):
+    with pytest.raises(NotAvailable) as caught:
         await FileLeaseStore(path).read()
+    assert (caught.value.field, caught.value.message.partition(":")[0]) == text_snapshot
 
 
 async def test_changed_returns_once_for_a_write_by_another_store(path: Path) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import json
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_client.errors import GatewayError
@@ -65,7 +67,7 @@ async def refusal(world: MemoryWorld, name: str, given: WriterTransfer) -> str:
     with pytest.raises(GatewayError) as refused:
         await ask(world, name, given)
     assert world.writer() == before, "a refused wish changes nothing"
-    return str(refused.value)
+    return re.sub(r"\bv\d\b", "<validator>", str(refused.value))  # any validator may be the leader
 
 
 async def all_see(world: MemoryWorld, writer: str, term: int) -> None:
@@ -79,7 +81,9 @@ def others(world: MemoryWorld) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(world: MemoryWorld) -> None:
+async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     agents, actions = registrations(6)
     await world.commit("v0", actions)
     term = 1
@@ -101,30 +105,32 @@ async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediat
         assert (await ask(world, "g0", transfer_request(target, term - 1)))["term"] == term, (
             "asking again changes nothing"
         )
-        assert "by now" in await refusal(world, "g0", transfer_request(others(world)[0], term - 1)), (
-            "and the wish is spent"
+        assert await refusal(world, "g0", transfer_request(others(world)[0], term - 1)) == text_snapshot, (
+            "the request is outdated"
         )
 
 
 @pytest.mark.slow
-async def test_invalid_transfers_are_refused_with_a_reason(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invalid_transfers_are_refused_with_a_reason(
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     monkeypatch.setattr(handover, "READY_TIMEOUT_SECONDS", 0.0)
     writer = world.writer() or ""
     target, away, slow = others(world)
-    assert "not a validator" in await refusal(world, "g0", transfer_request("g0", 1))
-    assert "not a governance key" in await refusal(world, "g0", transfer_request(target, 1, by=target))
+    assert await refusal(world, "g0", transfer_request("g0", 1)) == text_snapshot(name="not a validator")
+    assert await refusal(world, "g0", transfer_request(target, 1, by=target)) == text_snapshot(name="wrong key")
     forged = dataclasses.replace(transfer_request(target, 1), target_id=slow)
-    assert "does not verify" in await refusal(world, writer, forged)
+    assert await refusal(world, writer, forged) == text_snapshot(name="forged")
     stopped = world.nodes[away]
     await stopped.stop()
     await eventually(lambda: stopped.network.peer_id not in world.nodes[writer].network.connected())
-    assert "not in touch" in await refusal(world, writer, transfer_request(away, 1))
+    assert await refusal(world, writer, transfer_request(away, 1)) == text_snapshot(name="unreachable")
     world.nodes[slow].node.ledger.persistence.full = True
-    assert "full" in await refusal(world, writer, transfer_request(slow, 1))
+    assert await refusal(world, writer, transfer_request(slow, 1)) == text_snapshot(name="disk full")
     world.nodes[slow].node.ledger.persistence.full = False
     ledger = world.nodes[writer].node.ledger
     ledger.chain = dataclasses.replace(ledger.chain, height=7)
-    assert "7 blocks behind" in await refusal(world, writer, transfer_request(slow, 1))
+    assert await refusal(world, writer, transfer_request(slow, 1)) == text_snapshot(name="behind")
 
 
 @pytest.mark.slow
@@ -199,7 +205,7 @@ async def test_a_stopping_sequencer_releases_the_lease_only_after_its_block_is_d
 
 @pytest.mark.slow
 async def test_the_writer_transfer_command_hands_over_the_lease(
-    world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
@@ -220,4 +226,4 @@ async def test_the_writer_transfer_command_hands_over_the_lease(
     found = json.loads(done.output)
     assert (found["from"], found["holder_id"], found["term"]) == (before, target, 2)
     again = await invoke("--to", target, "--key", str(key))
-    assert f"{target} writes, term 2, as before" in again.output
+    assert again.output.strip().replace(target, "<target>") == text_snapshot

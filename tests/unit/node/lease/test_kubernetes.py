@@ -144,7 +144,9 @@ async def test_a_failing_watch_is_retried_and_logged_once_per_outage(
     await eventually(lambda: api.asked == 5, what="the fifth watch")
     watch.stop()
     api.silent.set()
-    assert caplog.text.count("Lease l cannot be watched") == 2
+    assert [record.args[:2] for record in caplog.records if record.name.endswith("lease.kubernetes")] == [
+        ("l", error)
+    ] * 2
 
 
 @pytest.mark.slow

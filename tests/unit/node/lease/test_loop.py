@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable, StateMismatch
 from agentworld_core.ordering.lease import LeaseRecord, LeaseTimings, LeaseWrite
@@ -254,7 +255,7 @@ async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_dura
         await one.stop()
 
 
-async def test_a_handover_that_cannot_be_written_keeps_the_current_holder() -> None:
+async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(text_snapshot: SnapshotAssertion) -> None:
     shelf = RecordingLease()
     one, other = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([one], 2)
@@ -264,8 +265,10 @@ async def test_a_handover_that_cannot_be_written_keeps_the_current_holder() -> N
     one.store.before = one.store.at_once
     await watch([one], RETRY * 3)
     assert one.loop.is_held
-    with pytest.raises(StateMismatch, match="is not the writer"):
+    with pytest.raises(StateMismatch) as caught:
         await other.loop.hand_over("c")
+    assert caught.value.field == "holder"
+    assert str(caught.value) == text_snapshot
     assert {record.holder for _, record in shelf.writes} == {"a"}
     await one.stop()
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.export import export
 from agentworld_client.audit.verifier import Verifier
@@ -153,7 +154,7 @@ class TestFailedImport:
 
     @pytest.mark.parametrize("what", ["file", "folder"])
     async def test_an_existing_file_or_nonempty_directory_is_not_overwritten(
-        self, archive: Path, tmp_path: Path, what: str
+        self, archive: Path, tmp_path: Path, what: str, text_snapshot: SnapshotAssertion
     ) -> None:
         place = tmp_path / "data"
         if what == "file":
@@ -161,8 +162,10 @@ class TestFailedImport:
         else:
             create_dirs(LOCAL_FILES, place / "mine")
         before = names_in(tmp_path)
-        with pytest.raises(InvalidField, match="not an empty folder"):
+        with pytest.raises(InvalidField) as caught:
             await import_archive(archive, place)
+        assert caught.value.field == "data"
+        assert caught.value.message == text_snapshot
         assert names_in(tmp_path) == before
 
     async def test_a_concurrent_import_into_the_same_directory_is_refused(self, archive: Path, tmp_path: Path) -> None:
@@ -215,15 +218,17 @@ async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Pa
 
 
 async def test_the_genesis_is_stored_and_a_different_one_is_refused(
-    chain: Chain, archive: Path, tmp_path: Path
+    chain: Chain, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     await import_archive(archive, tmp_path / "data")
     with closing(DataDirSource(tmp_path / "data")) as source:
         assert await source.genesis() == chain.genesis
     other = dataclasses.replace(chain.genesis, signatures=())
     assert encode(other) != encode(chain.genesis)
-    with pytest.raises(InvalidField, match="another genesis"):
+    with pytest.raises(InvalidField) as caught:
         Ledger.open(tmp_path / "data", other)
+    assert caught.value.field == "data_folder"
+    assert caught.value.message == text_snapshot
     with closing(DataDirSource(tmp_path / "data")) as source:
         assert await source.genesis() == chain.genesis
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import LockedValue
@@ -93,12 +94,14 @@ class TestApply:
         again.close()
 
     async def test_a_known_block_is_ignored_and_a_block_after_a_gap_is_refused(
-        self, tmp_path: Path, chain: Chain
+        self, tmp_path: Path, chain: Chain, text_snapshot: SnapshotAssertion
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=2)
         assert not await ledger.apply(chain.bundles[0])
-        with pytest.raises(StateMismatch, match="next height"):
+        with pytest.raises(StateMismatch) as caught:
             await ledger.apply(chain.bundles[3])
+        assert caught.value.field == "height"
+        assert str(caught.value) == text_snapshot
         assert ledger.height == 2
         ledger.close()
         assert heights(tmp_path) == [1, 2]
@@ -343,19 +346,23 @@ class TestRestart:
         assert again.revocations.get("ab" * 16) == said
         again.close()
 
-    async def test_a_second_process_and_another_world_are_refused(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_second_process_and_another_world_are_refused(
+        self, tmp_path: Path, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
         with pytest.raises(DataDirLocked):
             Ledger.open(tmp_path, chain.genesis)
         ledger.close()
         other = make_genesis(first_directory({"a": 1, "b": 1}))
-        with pytest.raises(InvalidField, match="another genesis"):
+        with pytest.raises(InvalidField) as caught:
             Ledger.open(tmp_path, other)
+        assert caught.value.field == "data_folder"
+        assert str(caught.value) == text_snapshot
         with closing(Ledger.open(tmp_path, chain.genesis)) as reopened:
             assert reopened.height == 1
 
     async def test_a_replay_with_a_different_result_fails_with_a_remedy(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         (await filled(tmp_path, chain, upto=2)).close()
 
@@ -364,8 +371,10 @@ class TestRestart:
             return dataclasses.replace(execution, block=dataclasses.replace(execution.block, state_root="c" * 64))
 
         monkeypatch.setattr("agentworld_node.ledger.recovery.execute", other_rules)
-        with pytest.raises(StateMismatch, match="does not give block 1") as caught:
+        with pytest.raises(StateMismatch) as caught:
             Ledger.open(tmp_path, chain.genesis)
+        assert "block 1" in caught.value.message
+        assert caught.value.message.partition(":")[0] == text_snapshot
         assert caught.value.remedy
 
     async def test_the_ledger_does_not_open_with_a_missing_or_damaged_vote_database(

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
@@ -236,7 +237,9 @@ def test_blocks_after_the_last_gap_are_used_only_if_they_include_a_snapshot(
         assert (world.fact(FIRST), world.tip().height) == (first, last)
 
 
-def test_a_missing_or_damaged_vote_log_stops_the_migration(copied: Callable[[str], Path]) -> None:
+def test_a_missing_or_damaged_vote_log_stops_the_migration(
+    copied: Callable[[str], Path], text_snapshot: SnapshotAssertion
+) -> None:
     folder = copied("whole")
     votes = folder / "votes"
     aside = votes.rename(folder / "aside")
@@ -249,8 +252,10 @@ def test_a_missing_or_damaged_vote_log_stops_the_migration(copied: Callable[[str
     data = bytearray(segment.read_bytes())
     data[200] ^= 1
     segment.write_bytes(data)
-    with pytest.raises(VotesMissing, match="record 1 is damaged"):
+    with pytest.raises(VotesMissing) as caught:
         DataDir.open(folder)
+    assert "record 1 " in caught.value.message
+    assert caught.value.message == text_snapshot
     shutil.copytree(aside, votes, dirs_exist_ok=True)
     os.truncate(segment, segment.stat().st_size - 1)  # a vote whose write did not finish was never sent
     with DataDir.open(folder) as opened:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
@@ -17,12 +18,16 @@ from tests.unit.node.storage.damage import flip_blob, lose_blob
 FIRST, LAST = 6, 13
 
 
-async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged_ones(tmp_path: Path) -> None:
+async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged_ones(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     chain, data = long_chain(LAST), tmp_path / "nodes" / "a" / "data"
     ledger = Ledger.open(data, chain.genesis)
     source = DataDirSource(tmp_path)
-    with pytest.raises(NotFound, match="no block yet"):
+    with pytest.raises(NotFound) as caught:
         await source.genesis()
+    assert caught.value.field == "source"
+    assert str(caught.value) == text_snapshot
     await begin_at(ledger, chain, FIRST)
     for bundle in chain.bundles[FIRST:]:
         await ledger.apply(bundle)
@@ -49,14 +54,18 @@ async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged
     lose_blob(data, needed_blobs(chain, 7)["batch"])
     flip_blob(data, needed_blobs(chain, 9)["manifest"])
     damaged = DataDirSource(data)
-    with pytest.raises(StorageFailed, match="part of block 7 is gone"):
+    with pytest.raises(StorageFailed) as caught:
         await damaged.block(7)
+    assert ("block 7" in caught.value.message, "agentworld store repair" in caught.value.remedy) == (True, True)
+    assert str(caught.value) == text_snapshot
     with pytest.raises(HashMismatch):
         await damaged.blob(needed_blobs(chain, 9)["manifest"])
     damaged.close()
 
 
 @pytest.mark.slow
-def test_a_directory_of_neither_a_world_nor_a_node_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(AgentWorldError, match="neither of a world nor of a node"):
+def test_a_directory_of_neither_a_world_nor_a_node_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(AgentWorldError) as caught:
         DataDirSource(tmp_path)
+    assert caught.value.field == "source"
+    assert str(caught.value) == text_snapshot

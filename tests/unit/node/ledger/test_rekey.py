@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.ledger import Ledger
@@ -12,14 +13,17 @@ from agentworld_node.ledger.records import create_log_start
 from tests.unit.core.ledger.test_rekey import NEW, rekeyed_chain
 
 
-async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(tmp_path: Path) -> None:
+async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     chain = rekeyed_chain()
     bundle = chain.propose(directory=chain.state.directories[-1].directory, proposer="e", voters=NEW)
     ledger = Ledger.open(tmp_path, chain.genesis)
     await ledger.apply(chain.bundles[0])
     ledger.is_replaced_by = lambda _directory, _height: True
-    with pytest.raises(StateMismatch, match="this one has not"):
+    with pytest.raises(StateMismatch) as caught:
         await ledger.apply(bundle)
+    assert str(caught.value) == text_snapshot
     ledger.is_replaced_by = lambda _directory, _height: False  # its key is lost, or it never had a valid one
     assert await ledger.apply(bundle)
     ledger.close()

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.ledger import copy_job, migration, recovery
 from agentworld_node.ledger.data_dir import DataDir, read_world
@@ -264,9 +265,11 @@ def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
 
 
 def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
-    legacy: Path, monkeypatch: pytest.MonkeyPatch
+    legacy: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
-    assert "another disk" not in format_v1.migration_notice(legacy)
+    blobs = str(legacy.resolve() / "blobs")
+    assert blobs not in format_v1.migration_notice(legacy)
+    assert format_v1.migration_notice(legacy) == text_snapshot
     stat = Path.stat
 
     def stat_with_mounted_blobs(path: Path, **options: object) -> os.stat_result:
@@ -274,7 +277,7 @@ def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
         return os.stat_result((mode, inode, device + 1 if "blobs" in path.parts else device, *rest))
 
     monkeypatch.setattr(Path, "stat", stat_with_mounted_blobs)
-    assert f"another disk ({legacy.resolve() / 'blobs'})" in format_v1.migration_notice(legacy)
+    assert blobs in format_v1.migration_notice(legacy)
 
 
 @pytest.mark.slow
@@ -282,7 +285,7 @@ def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
     world = legacy.parent / "world"
     command = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world), "--port", "0", "--dry-run"]
     done = subprocess.run([*command, "--output", "json"], capture_output=True, text=True, timeout=120, check=True)
-    notices = [notice for notice in json.loads(done.stdout)["notices"] if "cannot be undone" in notice]
+    notices = [notice for notice in json.loads(done.stdout)["notices"] if "format 2" in notice]
     assert [notice.split()[0] for notice in notices] == [str(data) for data in sorted(world.glob("nodes/*/data"))] != []
 
 
@@ -290,7 +293,7 @@ def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplo
     (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
     for _ in range(2):
         DataDir.open(legacy).close()
-    assert caplog.text.count("cannot delete") == 1
+    assert [record.levelname for record in caplog.records if record.funcName == "try_remove"].count("WARNING") == 1
 
 
 def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:

@@ -68,8 +68,9 @@ async def test_old_blocks_are_deleted_and_the_rest_stays_intact(tmp_path: Path, 
     assert max(sizes[1:]) < 1.5 * sizes[0]
     assert ledger._world.lowest().height == first
     assert [ledger.bundle(height) for height in range(first, LAST + 1)] == chain.bundles[first - 1 :]
-    with pytest.raises(NotFound, match=f"from height {first} on"):
+    with pytest.raises(NotFound) as caught:
         ledger.bundle(first - 1)
+    assert (caught.value.field, f"height {first} " in caught.value.message) == ("height", True)
     ledger.close()
     report = check(tmp_path)
     assert (report.is_intact, report.first, report.height) == (True, first, LAST)

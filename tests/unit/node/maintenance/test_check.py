@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NewerFormat
 from agentworld_node.ledger.data_dir import DataDir
@@ -80,38 +81,43 @@ def test_index_rows_that_contradict_the_blocks_are_reported(folder: Path, statem
     assert (report.is_intact, report.index_problem_count, len(report.index_problems)) == (False, 1, 1)
 
 
-def test_a_damaged_page_is_reported(folder: Path) -> None:
+def test_a_damaged_page_is_reported(folder: Path, text_snapshot: SnapshotAssertion) -> None:
     flip_page(folder / "world.sqlite")
-    assert "the world file is damaged" in check(folder).log_problem
+    assert check(folder).log_problem.split(": ")[:2] == text_snapshot  # the rest comes from SQLite
 
 
-def test_blocks_missing_below_the_highest_vote_are_reported(folder: Path) -> None:
+def test_blocks_missing_below_the_highest_vote_are_reported(folder: Path, text_snapshot: SnapshotAssertion) -> None:
     sign_for(folder, 14)
     assert check(folder).is_intact, "it has committed 13"
     sign_for(folder, 16)
     report = check(folder)
-    assert (report.is_intact, report.log_problem.partition(":")[0]) == (False, "the blocks after 13 are gone, up to 15")
+    assert not report.is_intact
+    assert report.log_problem == text_snapshot
 
 
 @pytest.mark.parametrize("how", ["gone", "empty", "damaged"])
-def test_a_lost_vote_database_is_reported(folder: Path, how: str) -> None:
+def test_a_lost_vote_database_is_reported(folder: Path, how: str, text_snapshot: SnapshotAssertion) -> None:
     votes = folder / "votes.sqlite"
     if how == "damaged":
         flip_page(votes)
     else:
         votes.write_bytes(b"") if how == "empty" else votes.unlink()
     report = check(folder)
-    assert (report.is_intact, "not known what this node has signed" in report.votes_problem) == (False, True)
+    assert not report.is_intact
+    assert report.votes_problem.partition(":")[0] == text_snapshot
 
 
-def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(folder: Path, tmp_path: Path) -> None:
+def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(
+    folder: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     with VotesFile(folder / "votes.sqlite") as votes:
         for number in range(5):
             votes.put(SignedMessage(14, VOTE, b"signed %d" % number))
         copy = shutil.copytree(folder, tmp_path / "copy", ignore=shutil.ignore_patterns("*-shm"))
     log = copy / "votes.sqlite-wal"
     log.write_bytes(log.read_bytes().replace(b"signed 1", b"signed 7"))
-    assert "votes.sqlite-wal is damaged" in check(copy).votes_problem
+    assert "votes.sqlite-wal" in check(copy).votes_problem
+    assert check(copy).votes_problem == text_snapshot
     with pytest.raises(VotesMissing):
         DataDir.open(copy)
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.cli.app import FAILED, NOT_VERIFIED, USAGE, app
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage.errors import DataDirLocked
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.data_dirs import needed_blobs
@@ -22,18 +25,34 @@ def invoke(*words: object) -> Result:
     return CliRunner().invoke(app, ["store", *(str(word) for word in words)])
 
 
-def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(folder: Path, chain: Chain) -> None:
+def wording(result: Result) -> str:
+    """Return a command's output on one line, without table borders and with placeholders for hashes and numbers."""
+    text = re.sub(r"[\u2500-\u257f]", " ", result.output)
+    return " ".join(re.sub(r"\b[0-9a-f]{12,}|\d[\d.,]*", "N", text).split())
+
+
+def error_code(*words: object) -> str:
+    """Run a command that must fail, and return the code of its error."""
+    result = invoke(*words, "-o", "json")
+    assert result.exit_code == FAILED
+    return json.loads(result.output)["error"]["code"]
+
+
+def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(
+    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
     lost = needed_blobs(chain, 4)["receipts"]
     lose_blob(folder, lost)
     result = invoke("check", "--data", folder)
     assert (result.exit_code, lost in result.output) == (NOT_VERIFIED, True)
-    next_step = shlex.split(result.output.partition("mend it: agentworld store ")[2])
+    next_step = shlex.split(result.output.rpartition("agentworld store ")[2])
     told = json.loads(invoke("check", "--data", folder, "-o", "json").output)
     assert told["findings"] == [{"hash": lost, "problem": "missing", "kind": "receipts", "height": 4}]
     result = invoke(*next_step, "-o", "json")
     assert (result.exit_code, json.loads(result.output)["mended"]) == (0, {"execution": 1})
     result = invoke("check", "--data", folder)
-    assert (result.exit_code, "nothing is damaged, nothing is missing" in result.output) == (0, True)
+    assert result.exit_code == 0
+    assert result.output.splitlines()[-1] == text_snapshot
 
 
 def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Chain) -> None:
@@ -43,30 +62,33 @@ def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Cha
     (folder / "pool.cbor").write_bytes(b"garbage")
     result = invoke("repair", "--data", folder)
     assert result.exit_code == NOT_VERIFIED
-    assert all(word in result.output for word in (lost, "--genesis-file", "waiting actions"))
+    assert all(word in result.output for word in (lost, "--genesis-file", "pool.cbor"))
     (folder / "votes.sqlite").unlink()
     result = invoke("repair", "--data", folder)
     assert (result.exit_code, "--votes-lost" in result.output) == (NOT_VERIFIED, True)
 
 
-def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(folder: Path) -> None:
+def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(
+    folder: Path, text_snapshot: SnapshotAssertion
+) -> None:
     with WorldFile(folder / "world.sqlite") as world:
         world.put([b"nobody's"])
-    assert "would be removed" in invoke("gc", "--data", folder, "--dry-run").output
+    assert wording(invoke("gc", "--data", folder, "--dry-run")) == text_snapshot(name="dry run")
     told = json.loads(invoke("gc", "--data", folder, "--quarantine", "-o", "json").output)
     assert told["removed"] == {"blobs": 1, "bytes": 8}
     result = invoke("gc", "--data", folder, "--max-bytes", 1)
-    assert (result.exit_code, "over the limit" in result.output) == (FAILED, True)
+    assert result.exit_code == FAILED
+    assert wording(result) == text_snapshot(name="over the limit")
 
 
-def test_pins_are_added_listed_and_removed(folder: Path) -> None:
-    assert "nothing is pinned" in invoke("pins", "list", "--data", folder).output
+def test_pins_are_added_listed_and_removed(folder: Path, text_snapshot: SnapshotAssertion) -> None:
+    assert wording(invoke("pins", "list", "--data", folder)) == text_snapshot(name="no pins")
     assert "block 12" in invoke("pins", "add", 12, "--data", folder, "--note", "audit [2026]").output
     assert "audit [2026]" in invoke("pins", "list", "--data", folder).output
     (pin,) = json.loads(invoke("pins", "list", "--data", folder, "-o", "json").output)
     assert (pin["kind"], pin["height"], pin["note"]) == ("block", 12, "audit [2026]")
-    assert "snapshot of this block is no longer stored" in invoke("pins", "add", 3, "--data", folder).output
-    assert "no longer pinned" in invoke("pins", "remove", pin["hash"], "--data", folder).output
+    assert wording(invoke("pins", "add", 3, "--data", folder)) == text_snapshot(name="snapshot no longer stored")
+    assert wording(invoke("pins", "remove", pin["hash"], "--data", folder)) == text_snapshot(name="removed")
 
 
 def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
@@ -74,8 +96,7 @@ def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
 ) -> None:
     ledger = Ledger.open(folder, chain.genesis)
     for command in ("check", "repair", "gc"):
-        result = invoke(command, "--data", folder)
-        assert (result.exit_code, "another process uses this data folder" in result.output) == (FAILED, True)
+        assert error_code(command, "--data", folder) == DataDirLocked.code
     told = json.loads(invoke("copy", tmp_path / "copy", "--data", folder, "-o", "json").output)
     ledger.close()
     assert told["bytes"] > 50_000
@@ -87,6 +108,7 @@ def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
 )
 def test_every_command_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, command: list[str]) -> None:
     result = invoke(*command, "--data", tmp_path)
-    assert (result.exit_code, "is not the data folder of a node" in result.output) == (FAILED, True)
+    assert (result.exit_code, "--node-data" in result.output, "world.sqlite" in result.output) == (FAILED, True, True)
+    assert error_code(*command, "--data", tmp_path) == "not_found"
     assert list(tmp_path.iterdir()) == []
     assert invoke(*command).exit_code == USAGE

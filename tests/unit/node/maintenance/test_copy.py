@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import AlertQueue
@@ -54,11 +55,13 @@ async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(
     assert check(target).height == 13
 
 
-def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path) -> None:
+def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").touch()
-    with pytest.raises(InvalidField, match="not empty"):
+    with pytest.raises(InvalidField) as caught:
         copy_data_dir(folder, tmp_path / "full")
+    assert caught.value.field == "TARGET"
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow

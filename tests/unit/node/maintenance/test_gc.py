@@ -6,6 +6,7 @@ import random
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField, NotFound, StateMismatch
 from agentworld_node.ledger.ledger import Ledger
@@ -67,12 +68,16 @@ def test_gc_deletes_in_smaller_batches_on_an_almost_full_disk(folder: Path, monk
     assert contents(folder) == before
 
 
-def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(folder: Path, chain: Chain) -> None:
+def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(
+    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
     litter(folder)
     flip_blob(folder, needed_blobs(chain, 12)["manifest"])
     before = contents(folder)
-    with pytest.raises(StateMismatch, match="cannot be found out"):
+    with pytest.raises(StateMismatch) as caught:
         collect(folder)
+    assert "agentworld store repair" in caught.value.remedy
+    assert caught.value.message == text_snapshot
     assert contents(folder) == before
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
@@ -18,6 +19,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.repair import RepairReport, repair
+from agentworld_node.storage.errors import WorldFileDamaged
 from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.maintenance.data_dirs import begin_at, change, contents, files_below, needed_blobs, sign_for
@@ -128,12 +130,12 @@ async def test_a_damaged_page_is_repaired_from_a_replica(
                 DataDir.open(folder, force_check=True)
         DataDir.open(folder).close()
     report = await repair_from(made_folder, folder)
-    assert killed_in is not None or "the world file is damaged" in report.before.log_problem
+    assert killed_in is not None or WorldFileDamaged("", file=folder).message in report.before.log_problem
     assert_as_before(report, folder, before, chain)
 
 
 async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
-    tmp_path: Path, chain: Chain, made_folder: Path
+    tmp_path: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     folder = tmp_path / "data"
     ledger = Ledger.open(folder, chain.genesis)
@@ -141,7 +143,7 @@ async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
     ledger.close()
     lose_blob(folder, needed_blobs(chain, 9)["manifest"])
     change(folder, "DELETE FROM snapshots")
-    assert "no whole snapshot to start from" in str((await repair(folder)).notes)
+    assert (await repair(folder)).notes == text_snapshot
     assert (await repair_from(made_folder, folder)).after.is_intact
     Ledger.open(folder, chain.genesis).close()
 
@@ -157,7 +159,9 @@ async def gateway(serve) -> AsyncIterator[str]:
     await runner.cleanup()
 
 
-async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(folder: Path, chain: Chain) -> None:
+async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(
+    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
     before = contents(folder)
     given, lied, absent = (needed_blobs(chain, height)["receipts"] for height in (4, 5, 6))
     for name in (given, lied, absent):
@@ -172,7 +176,9 @@ async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(fol
     async with gateway(serve) as url, open_source(url) as source:
         report = await repair(folder, sources={url: source})
     assert report.mended == {url: 1, "execution": 2}
-    assert report.notes == (f"{url} has other bytes for {lied}",)
+    (note,) = report.notes
+    assert (url in note, lied in note) == (True, True)
+    assert note == text_snapshot
     assert_as_before(report, folder, before, chain)
 
 
@@ -192,24 +198,28 @@ async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, c
 
 
 class TestLostNewestBlocks:
-    async def test_they_are_fetched_from_a_replica(self, folder: Path, chain: Chain, made_folder: Path) -> None:
+    async def test_they_are_fetched_from_a_replica(
+        self, folder: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         before = contents(folder)
         sign_for(folder, 14)
         lose_blob(folder, needed_blobs(chain, 13)["certificate"])
         flip_blob(folder, needed_blobs(chain, 13)["batch"])
         report = await repair(folder)
         assert (report.after.height, report.after.is_intact) == (12, False)
-        assert "the blocks after 12 are gone, up to 13" in str(report.notes)
+        assert report.notes == text_snapshot
         report = await repair_from(made_folder, folder)
         assert report.mended == {"blocks": 1}
         assert_as_before(report, folder, before, chain)
 
-    async def test_votes_lost_lets_the_node_continue_without_them(self, folder: Path, chain: Chain) -> None:
+    async def test_votes_lost_lets_the_node_continue_without_them(
+        self, folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
+    ) -> None:
         sign_for(folder, 16)
         assert not (await repair(folder)).after.is_intact
         report = await repair(folder, votes_lost=True)
         assert report.after.is_intact
-        assert "the blocks after 13 are gone, up to 15, and this node goes on without them" in report.notes
+        assert report.notes == text_snapshot
         ledger = Ledger.open(folder, chain.genesis)
         assert ledger.highest_voted_height == 0
         ledger.close()
@@ -240,7 +250,11 @@ class TestVotes:
 
 
 @pytest.mark.slow
-async def test_the_genesis_of_another_world_is_refused(folder: Path, chain: Chain) -> None:
+async def test_the_genesis_of_another_world_is_refused(
+    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
+) -> None:
     lose_blob(folder, needed_blobs(chain, 5)["journal"])
-    with pytest.raises(InvalidField, match="another genesis"):
+    with pytest.raises(InvalidField) as caught:
         await repair(folder, genesis=make_genesis(first_directory({"a": 1})))
+    assert caught.value.field == "data_folder"
+    assert str(caught.value) == text_snapshot

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
@@ -100,13 +101,17 @@ async def test_drafts_that_cannot_become_valid_are_refused(it: Rig, board: Draft
     assert held(board) == []
 
 
-async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(board: DraftExchange) -> None:
+async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(
+    board: DraftExchange, text_snapshot: SnapshotAssertion
+) -> None:
     await board.offer(directory("ann"))
     await asyncio.sleep(50)
     await board.offer(directory("ann"))
     await asyncio.sleep(50)
-    with pytest.raises(AgentWorldError, match="no valid one"):
+    with pytest.raises(AgentWorldError) as caught:
         await board.offer(dataclasses.replace(NEXT, signatures=(KeySignature(signer("ann").key_id, bytes(64)),)))
+    assert caught.value.field == "signatures"
+    assert str(caught.value) == text_snapshot
     assert held(board) == [directory("ann")]
     await asyncio.sleep(11)
     assert held(board) == []
@@ -174,7 +179,9 @@ async def test_a_founding_request_returns_the_genesis(it: Rig) -> None:
     assert answer == drafts.Draft(document=GENESIS).encode()
 
 
-async def test_a_draft_offered_to_one_node_is_listed_by_the_others(tmp_path: Path) -> None:
+async def test_a_draft_offered_to_one_node_is_listed_by_the_others(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     async with memory_world(material.Material(tmp_path)) as world:
         documents = [material.next_epoch(world.material.genesis.directory), material.revocation(signer("a").key_id)]
         async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:
@@ -182,8 +189,10 @@ async def test_a_draft_offered_to_one_node_is_listed_by_the_others(tmp_path: Pat
                 await one.offer_draft(document)
             await eventually(lambda: len(world.nodes["v1"].node.draft_exchange.drafts()) == 2)
             assert await other.drafts() == documents
-            with pytest.raises(GatewayError, match="sign it before you offer it"):
+            with pytest.raises(GatewayError) as caught:
                 await one.offer_draft(material.revocation(signer("a").key_id, by="eve"))
+            assert (caught.value.code, caught.value.field) == ("unauthorized", "signatures")
+            assert str(caught.value) == text_snapshot
         listed = json.loads((await get(world.nodes["v1"].url, "/v1/drafts"))[1])["drafts"]
         assert [item["kind"] for item in listed] == ["directory", "revocation"]
         assert [item["hash"] for item in listed] == [unsigned_id(document) for document in documents]

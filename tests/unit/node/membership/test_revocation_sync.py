@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agentworld_client.status import NO_PEER, NOT_COMPARED
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, Unauthorized
@@ -29,7 +30,6 @@ from tests.unit.node.running import MemoryWorld, eventually, memory_world
 from tests.unit.node.sync.peer_sets import offer
 
 LEAKED = signer("v3")
-NOT_INFORMED = "it has not compared its revocations with a quorum of the members yet"
 
 
 def follow(world: MemoryWorld, *, lease: str = "", **changes: object) -> None:
@@ -81,9 +81,9 @@ async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
 async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quorum(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         (node,) = await world.start("v0")
-        await eventually(lambda: node.node.not_ready() == "no peer is connected")
+        await eventually(lambda: node.node.not_ready() == NO_PEER)
         await world.start("v1")
-        await eventually(lambda: node.node.not_ready() == NOT_INFORMED)
+        await eventually(lambda: (node.node.not_ready() or "").startswith(NOT_COMPARED))
         assert not node.node.revocations_synced.is_set()
         await world.start("v2")
         await eventually(node.node.revocations_synced.is_set)
@@ -143,7 +143,9 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
         for other in others:
             await other.stop()
         await eventually(lambda: not node.node.revocations_synced.is_set())
-        assert node.node.not_ready() in ("no peer has answered yet", NOT_INFORMED)
+        reason = node.node.not_ready()
+        assert reason is not None
+        assert reason.startswith(NOT_COMPARED) or (node.network.connected() and not node.node.sync.has_peer_contact)
         await liar.stop()
 
 

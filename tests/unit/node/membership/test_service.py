@@ -8,13 +8,14 @@ import json
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util import clock
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch, TooLarge
 from agentworld_core.ids import protocol, topic
-from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
+from agentworld_core.membership.directory import EXPIRED, DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.set_reconciliation import CELL_BYTES, CompareSet, SetDifference, decode_sketch, unpack_integers
@@ -57,15 +58,21 @@ class TestDirectories:
             assert it.waiting_directory.get() is None
             assert (await role.submit_directory(NEXT))["status"] == "committed"
 
-    async def test_a_second_directory_for_the_same_epoch_is_refused(self, tmp_path: Path) -> None:
+    async def test_a_second_directory_for_the_same_epoch_is_refused(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             await role.submit_directory(NEXT)
             other = signed(next_directory(FIRST, DirectoryChanges(reason="another"), now_ms=2000), "gov")
-            with pytest.raises(StateMismatch, match="another directory of this epoch waits"):
+            with pytest.raises(StateMismatch) as caught:
                 await role.submit_directory(other)
-            with pytest.raises(StateMismatch, match="already in the ledger"):
+            assert caught.value.field == "epoch"
+            assert str(caught.value) == text_snapshot
+            with pytest.raises(StateMismatch) as caught:
                 await role.submit_directory(dataclasses.replace(FIRST, reason="another"))
+            assert caught.value.field == "epoch"
+            assert str(caught.value) == text_snapshot
 
     async def test_refusals_from_the_api_and_from_gossip_are_audited_with_their_reasons(self, tmp_path: Path) -> None:
         chain = Chain()
@@ -152,12 +159,14 @@ class TestDirectories:
             assert it.waiting_directory.get() == mortal
             now = 6_000
             assert it.waiting_directory.get() is None
-            with pytest.raises(InvalidField, match="expired"):
+            with pytest.raises(InvalidField) as caught:
                 await role.submit_directory(mortal)
+            assert (caught.value.field, caught.value.reason) == ("expires_at_ms", EXPIRED)
             now = 5_000
             it.ledger.chain = dataclasses.replace(it.ledger.chain, time_ms=6_000)
-            with pytest.raises(InvalidField, match="expired"):
+            with pytest.raises(InvalidField) as caught:
                 await role.submit_directory(mortal)  # the clock was set back, but the chain's time is past the expiry
+            assert (caught.value.field, caught.value.reason) == ("expires_at_ms", EXPIRED)
 
     async def test_a_pending_directory_is_rebroadcast(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.02)

@@ -51,14 +51,15 @@ def test_flipping_any_bit_fails_the_handshake(bit):
 
 
 @pytest.mark.parametrize(
-    ("other", "why"),
-    [(answers(EVE), "it is 12D3Koo"), (answers(certificate=b"behind eve"), "not of this connection")],
+    "other",
+    [answers(EVE), answers(certificate=b"behind eve")],
     ids=["another identity", "another certificate"],
 )
-def test_the_dialer_refuses_a_wrong_identity_or_certificate(other, why):
+def test_the_dialer_refuses_a_wrong_identity_or_certificate(other, text_snapshot):
     ada = dials()
-    with pytest.raises(HandshakeError, match=why):
+    with pytest.raises(HandshakeError) as caught:
         ada.feed(other.feed(ada.begin()))
+    assert str(caught.value) == text_snapshot
     assert not ada.peer_id
 
 
@@ -79,10 +80,12 @@ def test_messages_cannot_be_replayed_on_another_connection():
         dials().feed(answer)
 
 
-def test_a_node_refuses_a_reflected_proof_and_a_connection_to_itself():
+def test_a_node_refuses_a_reflected_proof_and_a_connection_to_itself(text_snapshot):
     bob, itself = answers(), dials(BOB, expects=None)
     answer = bob.feed(itself.begin())
-    with pytest.raises(HandshakeError, match="not of this connection"):
+    with pytest.raises(HandshakeError) as caught:
         bob.feed(answer[32:])
-    with pytest.raises(HandshakeError, match="itself"):
+    assert str(caught.value) == text_snapshot
+    with pytest.raises(HandshakeError) as caught:
         itself.feed(answer)
+    assert str(caught.value) == text_snapshot

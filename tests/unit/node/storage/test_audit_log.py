@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.audit import APPLIED, REFUSED, AuditChain
 from agentworld_node.storage import audit_log
@@ -108,7 +110,9 @@ def test_the_oldest_entries_are_deleted_and_the_rest_stays_a_valid_chain(
     assert entries(log, after=98) == kept[-2:]
 
 
-def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(tmp_path: Path) -> None:
+def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     log = opened(tmp_path)
     fill(log, range(3))
     log.close()
@@ -117,7 +121,8 @@ def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(tmp_path: Pa
     again = opened(tmp_path)
     again.close()
     assert [entry["kind"] for entry in entries(again)] == ["directory", "directory", "log"]
-    assert "never finished" in entries(again)[-1]["reason"]
+    assert entries(again)[-1]["outcome"] == "cut"
+    assert re.sub(r"\d+", "N", entries(again)[-1]["reason"]) == text_snapshot
     assert entries(opened(tmp_path)) == entries(again)
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
@@ -19,7 +20,7 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync.backfill import GET_RECEIPT, HistoryFetcher
 from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
-from agentworld_node.sync.block_sync import GET_BLOCKS
+from agentworld_node.sync.block_sync import GET_BLOCKS, UNAVAILABLE_BLOCK_REMEDY
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate, with_fields
@@ -146,7 +147,9 @@ async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld
 
 
 @pytest.mark.slow
-async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(alone: MemoryWorld) -> None:
+async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -163,20 +166,26 @@ async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(alon
         assert (await client.receipt(action))["height"] == 3
         (again,) = await client.submit(third.batch.actions)
         assert (again["height"], again["duplicate"]) == (3, True)
-        with pytest.raises(GatewayError, match="does not know the action"):
+        with pytest.raises(GatewayError) as caught:
             await client.receipt("ab" * 32)
+        assert (caught.value.code, caught.value.field) == ("not_found", "action_id")
+        assert str(caught.value) == text_snapshot
         events = client.events(7)
         assert [(await anext(events))["height"] for _ in range(7)] == list(range(7, 14))
         await events.aclose()  # type: ignore[attr-defined]
         report = await Verifier(await client.genesis(), replay=True).verify(client)
         assert report.height == 13
         for missing in ("ab" * 32, 99):
-            with pytest.raises(GatewayError, match="no such block"):
+            with pytest.raises(GatewayError) as caught:
                 await client.block(missing)
+            assert (caught.value.code, caught.value.field) == ("not_found", "block")
+            assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow
-async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(alone: MemoryWorld) -> None:
+async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     """After a permanent error, the client would sign the action again, and act twice."""
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
@@ -192,7 +201,7 @@ async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_it
     async with gateway.client(patience=0) as client:
         (refused,) = await client.submit(third.batch.actions)
     assert refused["error"]["retryable"], refused
-    assert "cannot tell yet whether an older block has the action" in refused["error"]["message"]
+    assert refused["error"]["message"].partition(":")[0] == text_snapshot
 
 
 async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_prune(alone: MemoryWorld) -> None:
@@ -282,17 +291,18 @@ async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path
 
 
 @pytest.mark.slow
-async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(alone: MemoryWorld) -> None:
+async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
+    alone: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
     (late,) = await alone.start("g0")
     await alone.height(2)
     await grow_and_forget(alone, late, prefix="z")
     (late,) = await alone.start("g0")
-    says = await eventually(
-        lambda: (late.node.not_ready() or "").partition("behind, and no peer has ")[2], what="the reason"
-    )
-    assert says.startswith("block 3; name one that stores all blocks; without the role storage")
+    await eventually(lambda: UNAVAILABLE_BLOCK_REMEDY in (late.node.not_ready() or ""), what="the reason")
+    assert "block 3;" in late.node.not_ready()
+    assert late.node.not_ready().partition(", ")[2] == text_snapshot  # the lag that precedes this varies
 
 
 @pytest.mark.slow

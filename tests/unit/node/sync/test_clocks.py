@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.clock_skew import find_skews
 from agentworld_client.status import MemberSeen, NodeStatus
@@ -26,21 +27,24 @@ OTHERS = ("v1", "v2", "v3")
 
 
 @pytest.mark.parametrize(
-    ("offsets_s", "expected"),
+    ("offsets_s", "wrong_clocks"),
     [
-        ({}, []),
-        ({"b": 29, "c": -29}, []),
-        ({"b": -600, "c": -601, "d": -599}, ["the clock of a is 10 minutes ahead of b, c, d"]),
-        ({"b": 7200, "c": 7200, "d": 7200}, ["the clock of a is 2 hours behind b, c, d"]),
-        ({"b": 0, "c": 0, "d": 600}, ["the clock of d is 10 minutes ahead of a, b, c"]),
-        ({"b": 0, "c": 0, "d": -44}, ["the clock of d is 45 seconds behind a, b, c"]),
-        ({"b": -600, "c": -600, "d": -(10**9)}, ["the clock of a is 10 minutes ahead of b, c, d"]),
-        ({"b": 600}, ["the clock of a is 10 minutes behind b"]),
+        pytest.param({}, [], id="no peers"),
+        pytest.param({"b": 29, "c": -29}, [], id="within tolerance"),
+        pytest.param({"b": -600, "c": -601, "d": -599}, ["a"], id="own clock ahead"),
+        pytest.param({"b": 7200, "c": 7200, "d": 7200}, ["a"], id="own clock behind"),
+        pytest.param({"b": 0, "c": 0, "d": 600}, ["d"], id="peer ahead"),
+        pytest.param({"b": 0, "c": 0, "d": -44}, ["d"], id="peer behind"),
+        pytest.param({"b": -600, "c": -600, "d": -(10**9)}, ["a"], id="outlier"),
+        pytest.param({"b": 600}, ["a"], id="one peer"),
     ],
 )
-def test_the_clock_that_differs_from_the_majority_is_reported(offsets_s: dict[str, int], expected: list[str]) -> None:
+def test_the_clock_that_differs_from_the_majority_is_reported(
+    offsets_s: dict[str, int], wrong_clocks: list[str], text_snapshot: SnapshotAssertion
+) -> None:
     skews = find_skews("a", {name: 1000 * seconds for name, seconds in offsets_s.items()})
-    assert [skew.describe() for skew in skews] == expected
+    assert [skew.node_id for skew in skews] == wrong_clocks
+    assert [skew.describe() for skew in skews] == text_snapshot
 
 
 async def create_material(folder: Path, validators: tuple[str, ...]) -> Material:
@@ -90,21 +94,23 @@ async def register(world: MemoryWorld, name: str, *, offset_ms: int = 0) -> str:
 
 @pytest.mark.slow
 async def test_a_node_whose_clock_is_ahead_reports_it_and_refuses_actions_until_it_is_fixed(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     await report_offset(world, OTHERS, -TEN_MINUTES_MS)
-    expected = "the clock of this node (v0) is 10 minutes ahead of v1, v2, v3"
-    assert await diagnose(world) == [expected]
-    assert expected in await register(world, "ada")
+    (cause,) = await diagnose(world)
+    assert cause == text_snapshot
+    assert cause in await register(world, "ada")
     assert await register(world, "bo", offset_ms=-TEN_MINUTES_MS) == "committed", "this client has the right time"
     monkeypatch.setattr(clocks, "unix_ms", lambda: unix_ms() - TEN_MINUTES_MS)
     assert await diagnose(world) == []
 
 
 @pytest.mark.slow
-async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(world: MemoryWorld) -> None:
+async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     await report_offset(world, OTHERS, TEN_MINUTES_MS)
-    assert await diagnose(world) == ["the clock of this node (v0) is 10 minutes behind v1, v2, v3"]
+    assert await diagnose(world) == text_snapshot
     assert await register(world, "ada") == "committed"
 
 
@@ -138,7 +144,7 @@ async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(wor
     assert await register(world, "ada") == "committed"
 
 
-async def test_a_submit_timeout_mentions_the_clock_skew() -> None:
+async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotAssertion) -> None:
     """With two parties, the gateway accepts the action, because a single peer's time is not enough to refuse it."""
     status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
     _, actions = registrations(1)
@@ -150,5 +156,7 @@ async def test_a_submit_timeout_mentions_the_clock_skew() -> None:
         async def status(self) -> dict[str, object]:
             return status.to_json()
 
-    with pytest.raises(TimedOut, match=r"this node \(v0\) is 10 minutes ahead of v1"):
+    with pytest.raises(TimedOut) as caught:
         await _send(Client(), actions, wait=True, output=Output.json)
+    assert all(token in str(caught.value) for token in ("v0", "10 minutes", "v1"))
+    assert str(caught.value) == text_snapshot

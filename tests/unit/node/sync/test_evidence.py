@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import decode, encode
@@ -122,11 +123,13 @@ class TestEvidenceExchange:
 
 class TestApiAndCli:
     @pytest.mark.slow
-    async def test_evidence_is_listed_shown_and_verified(self, tmp_path: Path) -> None:
+    async def test_evidence_is_listed_shown_and_verified(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         material = Material(tmp_path, validators=("v0", "v1"))
         async with memory_world(material, start=False) as world:
             (node,) = await world.start("v0")
-            assert "no validator is known" in (await invoke("list", "--gateway", node.url)).output
+            assert " ".join((await invoke("list", "--gateway", node.url)).output.split()) == text_snapshot
             found = proof(directory=material.genesis.directory)
             key = evidence_id(found)
             node.node.evidence.store_in_background(found)
@@ -155,14 +158,14 @@ class TestApiAndCli:
 
         checked = await invoke("check", saved, "--genesis", genesis, "--output", "json")
         assert json.loads(checked.output) == row | {"epoch": 1, "genesis": genesis}
-        assert "pin it with --genesis" in (await invoke("check", saved)).output
+        assert "--genesis" in (await invoke("check", saved)).output
         assert (await invoke("check", saved, "--genesis", "0" * 64)).exit_code == NOT_VERIFIED
         data = bytearray(saved.read_bytes())
         data[-1] ^= 1
         saved.write_bytes(data)
         refused = await invoke("check", saved)
         assert refused.exit_code == NOT_VERIFIED
-        assert "nothing is proven" in refused.output
+        assert " ".join(refused.output.split()) == text_snapshot
         assert (await invoke("check", tmp_path / "nothing")).exit_code == FAILED
         saved.write_bytes(b"garbage")
         assert (await invoke("check", saved)).exit_code == FAILED
@@ -178,7 +181,7 @@ class TestApiAndCli:
         checked = await invoke("check", alone, "--source", source, "--genesis", genesis, "--output", "json")
         assert json.loads(checked.output) == facts
         unpinned = await invoke("check", alone, "--source", source)
-        assert "as the source says" in " ".join(unpinned.output.split())
+        assert " ".join(unpinned.output.split()) == text_snapshot
         assert (await invoke("check", alone, "--source", source, "--genesis", "0" * 64)).exit_code == NOT_VERIFIED
         bad = dataclasses.replace(found, first=dataclasses.replace(found.first, height=6))
         forged.write_bytes(encode(bad))

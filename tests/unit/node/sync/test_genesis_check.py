@@ -7,6 +7,7 @@ import dataclasses
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import MemberSeen
 from agentworld_control.genesis_mismatch import describe_mismatch
@@ -30,7 +31,9 @@ from tests.unit.node.running import eventually, memory_world
 
 
 @pytest.mark.slow
-async def test_a_genesis_mismatch_is_reported_and_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_genesis_mismatch_is_reported_and_repaired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.05)
     material = Material(tmp_path, validators=("v0", "v1"), parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     other = add_signature(unsigned(dataclasses.replace(material.genesis, created_at_ms=1)), signer("gov"))
@@ -59,8 +62,9 @@ async def test_a_genesis_mismatch_is_reported_and_repaired(tmp_path: Path, monke
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: not describe_mismatch([StatusReporter(first.node).status()], is_party=True))
         await world.height(1)
-    with pytest.raises(InvalidField, match="has committed blocks"):
+    with pytest.raises(InvalidField) as caught:
         set_aside_genesis_data([data], tmp_path / "again")
+    assert str(caught.value) == text_snapshot
     assert (data / "world.sqlite").exists()
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
@@ -150,7 +151,7 @@ class TestAdmission:
     """Peers of another world are disconnected, and so are unknown peers that repeatedly send invalid messages."""
 
     async def test_a_peer_of_another_world_is_banned_temporarily(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.01)
 
@@ -166,7 +167,7 @@ class TestAdmission:
             finder.start(it.tasks)
             await eventually(lambda: it.network.connected() == ("silent",))
             (ban,) = finder.sync.requester.scores.score("peer-a").bans.values()
-            assert ban.why == "it is of another world"
+            assert ban.why == text_snapshot
             monkeypatch.setattr(peer_discovery, "monotonic_ms", lambda: ban.until_ms + 1)
             await eventually(lambda: "peer-a" in it.network.connected())
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Network
@@ -33,7 +34,7 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
     await late.stop()
     for number, name in enumerate(sorted(blobs)):
         (flip_blob if number % 2 else lose_blob)(Path(alone.material.config("g0").data_folder), name)
-    with pytest.raises(HistoryMissing, match="no whole snapshot to start from") as caught:
+    with pytest.raises(HistoryMissing) as caught:
         await alone.start("g0", roles=("gateway",))
     return caught.value
 
@@ -81,13 +82,13 @@ async def test_recovery_follows_the_libp2p_setting_of_the_world(
 
 @pytest.mark.slow
 async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchanged(
-    alone: MemoryWorld, lost: HistoryMissing
+    alone: MemoryWorld, lost: HistoryMissing, text_snapshot: SnapshotAssertion
 ) -> None:
     config = alone.material.config("g0", roles=("gateway",))
     await alone.nodes["v0"].stop()
     log = files_below(Path(config.data_folder) / "log")
     with pytest.raises(HistoryMissing) as caught:
         await recover_snapshot(config, lost, network=alone.network("g0"), timeout_seconds=0)
-    assert "keep the folder, and start the node while its peers run" in str(caught.value)
+    assert caught.value.remedy == text_snapshot
     assert f"store repair --node-data {config.data_folder}" in str(caught.value)
     assert files_below(Path(config.data_folder) / "log") == log

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import ssl
 import subprocess
@@ -46,7 +47,7 @@ def test_no_world_is_created_with_an_old_sqlite(
     (tmp_path / "rules.py").touch()
     result = CliRunner().invoke(app, command)
     assert result.exit_code == FAILED
-    assert "SQLite 3.26.0, but nodes need 3.34" in " ".join(result.output.split())
+    assert re.search(r"SQLite 3\.26\.0.*3\.34", " ".join(result.output.split()))
 
 
 def test_tls_1_3_is_required(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +96,8 @@ def test_a_missing_module_names_its_library(
     code = f"import sys; sys.modules[{module!r}] = None; from agentworld_node.cli import main; main()"
     done = run_python(code, *command, tmp_path)
     assert (done.returncode, "Traceback" in done.stderr) == (1, False)
-    assert f"built without {library}" in " ".join(done.stderr.split())
+    assert library in " ".join(done.stderr.split())
+    assert "conda-forge" in done.stderr, "the remedy is shown"
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.util.aio import Spawner
 
@@ -52,8 +53,9 @@ async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
 
 
 @pytest.mark.slow
-async def test_spawn_before_open_raises() -> None:
+async def test_spawn_before_open_raises(text_snapshot: SnapshotAssertion) -> None:
     async def work() -> None: ...
 
-    with pytest.raises(RuntimeError, match="not been started"):
+    with pytest.raises(RuntimeError) as caught:
         Spawner().spawn(work(), name="early")
+    assert str(caught.value) == text_snapshot

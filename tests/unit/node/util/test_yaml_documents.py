@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+import yaml
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.util.yaml_documents import read_documents
@@ -47,29 +49,31 @@ def test_json_and_json_like_yaml_are_parsed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "says"),
+    ("text", "place"),
     [
-        ("a: 1\nb: {c: 1, 'c': 2}", "line 2, column 11", "stands twice"),
-        ("a:\n\tb: 1", "line 2, column 1", "indent with spaces"),
-        ("a: b: c", "line 1, column 5", "quotes"),
-        ("a:\xa0b\nc: d", "line 2, column 2", "no-break space"),
-        ("```yaml\na: 1\n```", "line 1, column 1", "backquotes"),
-        ('// one\n{"a": 1}', "line 1, column 1", "comments"),
-        ('a: "\\ud83c"', "line 1, column 4", "half a character"),
-        ("a: 12345678901234567890123456789012", "line 1, column 4", "put it in quotes"),
-        (r'a: "\UFFFFFFFF"', "", "beyond"),
-        ("a: .inf", "line 1, column 4", "no number"),
-        ("a: !!bool maybe", "line 1, column 4", "write true or false"),
-        ("a: !!timestamp x", "line 1, column 4", "constructor"),
-        ("a: !!map [1]", "line 1, column 4", "no mapping"),
-        ('{"a": 1, // one\n"b": 2}', "line 1, column 10", "comments"),
-        ('{"a": 1, "a": 2}', "line 1, column 10", "twice"),
-        ('{"a": 1e999}', "line 1, column 7", "too large"),
-        ("a: " + "[" * 1000, "", "too deep"),
+        pytest.param("a: 1\nb: {c: 1, 'c': 2}", "line 2, column 11", id="duplicate key"),
+        pytest.param("a:\n\tb: 1", "line 2, column 1", id="tab"),
+        pytest.param("a: b: c", "line 1, column 5", id="unquoted colon"),
+        pytest.param("a:\xa0b\nc: d", "line 2, column 2", id="no-break space"),
+        pytest.param("```yaml\na: 1\n```", "line 1, column 1", id="code fence"),
+        pytest.param('// one\n{"a": 1}', "line 1, column 1", id="comment before json"),
+        pytest.param('a: "\\ud83c"', "line 1, column 4", id="surrogate"),
+        pytest.param("a: 12345678901234567890123456789012", "line 1, column 4", id="large integer"),
+        pytest.param(r'a: "\UFFFFFFFF"', "", id="invalid code point"),
+        pytest.param("a: .inf", "line 1, column 4", id="infinity"),
+        pytest.param("a: !!bool maybe", "line 1, column 4", id="invalid boolean"),
+        pytest.param("a: !!timestamp x", "line 1, column 4", id="unknown tag"),
+        pytest.param("a: !!map [1]", "line 1, column 4", id="list tagged as mapping"),
+        pytest.param('{"a": 1, // one\n"b": 2}', "line 1, column 10", id="comment in json"),
+        pytest.param('{"a": 1, "a": 2}', "line 1, column 10", id="duplicate key in json"),
+        pytest.param('{"a": 1e999}', "line 1, column 7", id="large number in json"),
+        pytest.param("a: " + "[" * 1000, "", id="deep nesting"),
     ],
 )
-def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, says: str) -> None:
+def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, text_snapshot: SnapshotAssertion) -> None:
     with pytest.raises(InvalidField) as caught:
         read_documents(text.encode(), field="file")
     assert place in caught.value.message
-    assert says in str(caught.value)
+    # If PyYAML has detected the error, its own description follows the position. Only the remedy is ours then.
+    is_from_pyyaml = isinstance(caught.value.__context__, yaml.MarkedYAMLError)
+    assert (caught.value.remedy if is_from_pyyaml else str(caught.value)) == text_snapshot

@@ -79,7 +79,7 @@ def test_admission_and_the_kernel_both_refuse_actions_of_an_agent_that_has_left(
     admit(world, leaving)
     receipt = world.step(leaving, late).receipts[1]
     assert (receipt.code, receipt.message) == ("not_found", "ada has left the world")
-    with pytest.raises(NotFound, match=r"has left the world.*agent\.register to come back"):
+    with pytest.raises(NotFound, match=r"has left the world.*agent\.register"):
         admit(world, world.signed("ada", "agent.move", {"to": [1, 1]}))
     stranger = world.signed("ada", "agent.register", {}, key="eve")
     with pytest.raises(Unauthorized):

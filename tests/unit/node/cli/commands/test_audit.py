@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.ledger.genesis import genesis_hash
@@ -47,7 +49,9 @@ async def answer(world: MemoryWorld, *words: object) -> Any:
 
 
 @pytest.mark.slow
-async def test_exported_log_verifies_and_tampering_is_detected(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_exported_log_verifies_and_tampering_is_detected(
+    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     file = tmp_path / "audit-of-v0.jsonl"
     exported = await answer(world, "audit", "export", file)
     assert exported["entries"] == exported["last_sequence"] == 3
@@ -64,10 +68,11 @@ async def test_exported_log_verifies_and_tampering_is_detected(world: MemoryWorl
     file.write_bytes(file.read_bytes().replace(LEAKED.encode(), b"0" * 32))
     changed = await run(world, "audit", "verify", file)
     assert changed.exit_code == NOT_VERIFIED
-    assert "entry 2: hash: the entry hashes to" in changed.output
+    assert "entry 2: hash:" in changed.output
+    assert changed.output == text_snapshot
     file.write_bytes(b"")
     empty = await run(world, "audit", "verify", file)
-    assert (empty.exit_code, "there are no entries to verify" in empty.output) == (NOT_VERIFIED, True)
+    assert (empty.exit_code, empty.output) == (NOT_VERIFIED, text_snapshot)
 
 
 async def test_tail_prints_the_last_entries_as_text(world: MemoryWorld) -> None:
@@ -75,7 +80,7 @@ async def test_tail_prints_the_last_entries_as_text(world: MemoryWorld) -> None:
     first, second = result.output.splitlines()
     assert f"revocation key_id {LEAKED}" in first
     assert "directory epoch 2" in second
-    assert "applied (spring) asked by" in second
+    assert re.search(r"applied \(spring\) \w+ by \S", second)
 
 
 async def test_tail_follows_new_entries(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,19 +99,21 @@ async def test_tail_follows_new_entries(world: MemoryWorld, monkeypatch: pytest.
     assert said[-1]["about"]["key_id"] == "a" * 32
 
 
-async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(world: MemoryWorld) -> None:
+async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(
+    world: MemoryWorld, text_snapshot: SnapshotAssertion
+) -> None:
     genesis = world.material.genesis
     before = await answer(world, "directory", "verify", "--height", 2, "--genesis", genesis_hash(genesis))
     assert (before["epoch"], before["signers"]) == (1, ["v0"])
     assert [key["key_id"] for key in before["members"][0]["keys"]] == [signer("v0").key_id]
     assert before["directory_hash"] == directory_hash(genesis.directory)
     folder = world.nodes["v0"].node.config.data_folder
-    assert await answer(world, "directory", "verify", "--height", 2, "--source", folder) == {
-        **before,
-        "proof": [f"{before['proof'][0]}, as it is there; pin it: --genesis-hash", *before["proof"][1:]],
-    }
+    unpinned = await answer(world, "directory", "verify", "--height", 2, "--source", folder)
+    assert unpinned == {**before, "proof": [unpinned["proof"][0], *before["proof"][1:]]}
+    assert "--genesis-hash" in unpinned["proof"][0]
+    assert [before["proof"][0], *unpinned["proof"]] == text_snapshot
     told = (await run(world, "directory", "verify")).output
-    assert "a quorum signed each block from 1 to 3" in told
+    assert "1 to 3" in told
 
     assert (await run(world, "directory", "verify", "--height", 99)).exit_code == NO_ANSWER
     assert (await run(world, "directory", "verify", "--height", 0)).exit_code == USAGE

@@ -1,10 +1,9 @@
-"""``agentworld card``, ``found`` and ``join``, in the cases that need no running world."""
+"""``agentworld card``, ``bootstrap`` and ``join``, in the cases that need no running world."""
 
 from __future__ import annotations
 
 import dataclasses
 import json
-import re
 import shutil
 import textwrap
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode_value
@@ -51,6 +51,15 @@ def refused(*words: object, exit_code: int = FAILED) -> str:
     return " ".join(result.output.split())
 
 
+def warnings_of(*words: object) -> list[str]:
+    return [line for line in run(*words).output.splitlines() if line.startswith("warning")]
+
+
+def error_of(*words: object, exit_code: int = FAILED) -> str:
+    """Return the error of a failed command, without the output that precedes it."""
+    return refused(*words, exit_code=exit_code).rpartition("error (")[2]
+
+
 def test_card_is_stable_and_keeps_its_keys_when_the_address_changes() -> None:
     first = card("ada", "--address", "ada.example:4001")
     assert card("ada") == first
@@ -74,37 +83,52 @@ def test_invalid_address_is_refused_and_creates_no_files(address: str, tmp_path:
     assert not list(tmp_path.iterdir())
 
 
-def test_a_loopback_address_gets_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "warning: only this machine" in run("card", "ada", "--address", "localhost:4001").output
+def test_a_loopback_address_gets_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
+    (warning,) = warnings_of("card", "ada", "--address", "localhost:4001")
+    assert "localhost:4001" in warning
+    assert warning == text_snapshot
     assert "warning" not in run("card", "bo", "--address", "bo.example:4001").output
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
-    assert "warning: ada-0 has the loopback address" in run("found", "shared", "ada.card", "bo.card").output
+    (warning,) = [line for line in warnings_of("bootstrap", "shared", "ada.card", "bo.card") if "ada-0" in line]
+    assert "loopback" in warning
 
 
 @pytest.mark.parametrize(
     ("address", "other", "warning"),
     [
-        ("192.168.1.5:4001", "1.2.3.4:4001", "ada-0 has the private address"),
-        ("169.254.1.5:4001", "[2600::1]:4001", "ada-0 has the private address"),
-        ("localhost.localdomain:4001", "bo.example:4001", "ada-0 has the loopback address"),
+        ("192.168.1.5:4001", "1.2.3.4:4001", "private"),
+        ("169.254.1.5:4001", "[2600::1]:4001", "private"),
+        ("localhost.localdomain:4001", "bo.example:4001", "loopback"),
         ("192.168.1.5:4001", "10.0.0.2:4001", ""),
         ("192.168.1.5:4001", "bo.example:4001", ""),
     ],
 )
 def test_an_address_that_another_founder_cannot_dial_gets_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, address: str, other: str, warning: str
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    address: str,
+    other: str,
+    warning: str,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     texts = [card("ada", "--address", address)["card"], card("bo", "--address", other)["card"]]
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))  # `found` only writes the genesis, and dials nothing
-    output = run("found", "shared", *texts).output
-    assert re.findall(r"\S+ has the \w+ address", output) == ([warning] if warning else [])
+    monkeypatch.setenv(
+        "XDG_DATA_HOME", str(tmp_path / "laptop")
+    )  # `bootstrap` only writes the genesis, and dials nothing
+    warnings = [line for line in warnings_of("bootstrap", "shared", *texts) if "ada-0" in line or "bo-0" in line]
+    assert [("ada-0" in line, warning in line) for line in warnings] == ([(True, True)] if warning else [])
+    assert warnings == text_snapshot
 
 
-def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path) -> None:
+def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     manifest = party("ada", join={"addresses": ["0.0.0.0:4001"]})
     texts = [Party(tmp_path / "ada", SharedChain(), manifest).card().text()]
     texts.append(Party(tmp_path / "bo", SharedChain(), party("bo")).card().text())
-    assert "warning: ada-0 cannot be reached at 0.0.0.0:4001" in run("found", "shared", *texts).output
+    (warning,) = [line for line in warnings_of("bootstrap", "shared", *texts) if "0.0.0.0:4001" in line]
+    assert "ada-0" in warning
+    assert warning == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -118,12 +142,13 @@ def test_cards_and_invitations_are_found_in_surrounding_text(template: str) -> N
     assert read_invitation(template.format(invitation.text()), field="INVITATION") == invitation
 
 
-def test_a_reply_that_quotes_another_card_is_refused() -> None:
+def test_a_reply_that_quotes_another_card_is_refused(text_snapshot: SnapshotAssertion) -> None:
     own, quoted = card("ada")["card"], card("bo")["card"]
-    with pytest.raises(InvalidField, match="several different"):
+    with pytest.raises(InvalidField) as ambiguous:
         read_card(f"Mine: {own}\n> {quoted}", field="CARD")
-    with pytest.raises(InvalidField, match="a part of it is missing"):
+    with pytest.raises(InvalidField) as truncated:
         read_card(f"Mine: {own[:-9]}\n> {quoted}", field="CARD")
+    assert [ambiguous.value.message, truncated.value.message] == text_snapshot
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -133,20 +158,23 @@ def test_card_is_read_when_wrapped_quoted_or_reencoded(encoding: str, tmp_path: 
     assert load_card("mail") == load_card(text) == load_card("ada.card")
 
 
-def test_truncated_or_modified_card_is_refused() -> None:
+def test_truncated_or_modified_card_is_refused(text_snapshot: SnapshotAssertion) -> None:
     text = card("ada", "--address", "ada.example:4001")["card"]
     whole, other = read_card(text, field=""), read_card(card("bo")["card"], field="")
     member = whole.members[0]
-    for wrong, says in {
-        text[:-1]: "a part of it is missing",
-        text[:200]: "a part of it is missing",
-        dataclasses.replace(whole, members=(dataclasses.replace(member, weight=9),)).text(): "has not signed",
-        dataclasses.replace(whole, signatures=whole.signatures[:-1]).text(): "has not signed",
-        dataclasses.replace(whole, members=(member, *other.members)).text(): "not those of one party",
-        "aw1abc": "no word that starts with awcard1",
+    messages = {}
+    for case, wrong in {
+        "last character missing": text[:-1],
+        "truncated": text[:200],
+        "weight changed": dataclasses.replace(whole, members=(dataclasses.replace(member, weight=9),)).text(),
+        "signature missing": dataclasses.replace(whole, signatures=whole.signatures[:-1]).text(),
+        "two parties": dataclasses.replace(whole, members=(member, *other.members)).text(),
+        "invitation": "aw1abc",
     }.items():
-        with pytest.raises(InvalidField, match=says):
+        with pytest.raises(InvalidField) as caught:
             read_card(wrong, field="CARD")
+        messages[case] = caught.value.message
+    assert messages == text_snapshot
 
 
 VALUES = st.recursive(
@@ -163,33 +191,36 @@ def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
         read_invitation(party_cards._encode_token(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
 
 
-def test_found_without_a_local_party_writes_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_without_a_local_party_writes_a_genesis_to_sign(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     for name in ("ada", "bo", "cy"):
         card(name, "--address", f"{name}.example:4001")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
-    assert "two cards have this name" in refused("found", "shared", "ada.card", "ada.card")
-    assert "decide alone" in refused("found", "shared", "ada.card")
-    assert "take in a fourth party" in run("found", "shared", "ada.card", "bo.card", "cy.card").output
+    assert error_of("bootstrap", "shared", "ada.card", "ada.card") == text_snapshot
+    assert error_of("bootstrap", "shared", "ada.card") == text_snapshot
+    output = run("bootstrap", "shared", "ada.card", "bo.card", "cy.card").output
+    assert "fourth" in output
     for name in ("ada", "bo", "ada"):
         key = tmp_path / "home" / "agentworld" / name / "keys" / f"{name}-governance" / "g1.pem"
         assert run("governance", "sign", "genesis.cbor", "--key", key).exit_code == 0
     assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
 
 
-def test_found_is_refused_if_no_party_has_an_address() -> None:
-    assert "none has an address" in refused("found", "shared", card("ada")["card"], card("bo")["card"])
+def test_bootstrap_is_refused_if_no_party_has_an_address(text_snapshot: SnapshotAssertion) -> None:
+    assert error_of("bootstrap", "shared", card("ada")["card"], card("bo")["card"]) == text_snapshot
 
 
 def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     card("ada")
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
-    assert "nobody answers at 127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
-    assert "is no invitation" in refused("join", nowhere[:-3])
+    assert "127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
+    assert error_of("join", nowhere[:-3]).replace(nowhere[:-3], "<invitation>") == text_snapshot
     card("bo")
-    assert "name one of ada, bo" in refused("join", nowhere)
+    assert "ada, bo" in refused("join", nowhere)
 
 
 def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
@@ -226,7 +257,11 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
 
 
-def test_founders_with_the_same_address_get_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_founders_with_the_same_address_get_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     texts = [card(name, "--address", "127.0.0.1:4001")["card"] for name in ("ada", "bo")]
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
-    assert "several validators have the address 127.0.0.1:4001" in run("found", "shared", *texts).output
+    warnings = [line for line in warnings_of("bootstrap", "shared", *texts) if "127.0.0.1:4001" in line]
+    assert warnings
+    assert warnings == text_snapshot

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from rich.text import Text
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
@@ -41,7 +42,10 @@ def test_next_version_increments_the_patch_number_or_appends_one(version: str, a
 
 
 async def test_a_migration_is_announced_before_the_world_starts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     async def refuse_to_start(*_arguments: object, **_options: object) -> None:
         raise NotAvailable("not in this test")
@@ -60,7 +64,8 @@ async def test_a_migration_is_announced_before_the_world_starts(
             pass
     documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     (notice,) = [document["notice"] for document in documents if "notice" in document]
-    assert notice.startswith(f"{data} will be migrated to data format 2. This cannot be undone")
+    assert str(data) in notice
+    assert notice == text_snapshot
 
 
 def test_dev_uses_the_world_of_its_script_or_the_one_at_the_default_gateway(
@@ -81,16 +86,16 @@ def test_dev_uses_the_world_of_its_script_or_the_one_at_the_default_gateway(
 
 
 def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     def refused(*words: object) -> str:
         result = invoke("dev", *words)
         assert result.exit_code == FAILED, result.output
         return result.stderr
 
-    assert "there is no such file" in refused(tmp_path / "nowhere.py")
-    assert "which runs; leave --fresh out" in refused(COUNTER, "--fresh")
-    assert "is not on this machine" in refused(COUNTER)
+    assert refused(tmp_path / "nowhere.py") == text_snapshot
+    assert refused(COUNTER, "--fresh") == text_snapshot
+    assert refused(COUNTER) == text_snapshot
     monkeypatch.setattr(dev, "world_dir_for_gateway", lambda _gateway: tmp_path)
     read = GatewayClient.directory
 
@@ -98,7 +103,7 @@ def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
         return dataclasses.replace(await read(client), governance_threshold=2)
 
     monkeypatch.setattr(GatewayClient, "directory", of_two)
-    assert "2 governance keys must sign" in refused(COUNTER)
+    assert refused(COUNTER) == text_snapshot
     assert node.ledger.height == 0
 
 
@@ -145,7 +150,7 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
         "from agentworld import on, start\nstart({'fish': 1})\n@on('lake.fish')\ndef fish(state, action): pass\n"
     )
     reads = {"find_unused_tables": AsyncMock(return_value={"nets": 2}), "read_record": AsyncMock(return_value=None)}
-    reads[failing].side_effect = [GatewayUnreachable("the gateway does not answer"), reads[failing].return_value]
+    reads[failing].side_effect = [GatewayUnreachable("simulated outage"), reads[failing].return_value]
     for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
         monkeypatch.setattr(dev, name, read)
     workshop = dev._DevSession(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
@@ -154,5 +159,5 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
     for _ in range(4):
         await workshop.reload_saved_files(sources, prune=False)
     shown = "".join(capsys.readouterr())
-    assert [shown.count(text) for text in ("does not answer", "table nets", "try it")] == [1, 1, 1]
+    assert [shown.count(text) for text in ("simulated outage", "table nets", "agentworld submit")] == [1, 1, 1]
     assert [read.await_count for read in reads.values()] == [2, 2 if failing == "read_record" else 1]

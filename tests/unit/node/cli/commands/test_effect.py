@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.effects import EffectWorker, read_params, waiting_effects
 from agentworld_client.errors import ActionNotTaken
@@ -69,7 +70,7 @@ def node(running: RunningNode, gov: tuple[str, str], ada: tuple[str, ...], tmp_p
     (tmp_path / "courier.wasm").write_bytes(CODE)
     (tmp_path / "courier.json").write_text(json.dumps(given))
     act = (*gov, "--agent", f"governance-{signer('gov').key_id[:12]}")
-    assert "no effect waits" in invoke("effect", "list").stdout
+    assert done("effect", "list") == {"effects": []}
     assert invoke("submit", *act, "agent.register", '{"position": [0, 0]}').exit_code == 0
     grant = {
         "capability": "post", "kinds": ["mail.*"], "expires_tick": 0, "signers": [signer("worker").key_id]
@@ -95,7 +96,9 @@ def memory(node: Node) -> bytes:
 
 
 @pytest.mark.slow
-def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(node: Node, worker: tuple[str, str]) -> None:
+def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
+    node: Node, worker: tuple[str, str], text_snapshot: SnapshotAssertion
+) -> None:
     (waiting,) = done("effect", "list")["effects"]
     assert (waiting["intent"], waiting["kind"], waiting["ref"]) == (1, "mail.send", "letter")
     shown = done("effect", "show", 1)
@@ -108,15 +111,16 @@ def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(node: N
     assert (settled["intent"], settled["status"], settled["height"]) == (1, "done", node.ledger.height)
     assert b"letter done posted 7" in memory(node)
     assert done("effect", "list") == {"effects": []}
+    assert invoke("effect", "list").stdout == text_snapshot
     again = invoke("effect", "settle", 1, receipt, *worker)
     assert (again.exit_code, "not_found" in again.stderr) == (FAILED, True), again.output
     assert invoke("effect", "show", 1).exit_code == FAILED
 
 
 @pytest.mark.slow
-def test_effect_can_be_settled_as_failed(node: Node, gov: tuple[str, str]) -> None:
+def test_effect_can_be_settled_as_failed(node: Node, gov: tuple[str, str], text_snapshot: SnapshotAssertion) -> None:
     told = invoke("effect", "settle", 1, '{"status": "failed", "result": null}', *gov)
-    assert "Effect 1 is settled as failed at height" in told.stdout, told.output
+    assert told.stdout.replace(f"height {node.ledger.height}", "height <height>") == text_snapshot
     assert b"letter failed None None" in memory(node)
 
 

@@ -8,6 +8,7 @@ import json
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode
@@ -90,9 +91,9 @@ class TestWithPublicKey:
             Equivocation(proof().first, proof(height=6).second),
         ],
     )
-    def test_invalid_evidence_is_refused(self, item: Equivocation) -> None:
+    def test_invalid_evidence_is_refused(self, item: Equivocation, text_snapshot: SnapshotAssertion) -> None:
         refused = check("-", "--public-key", KEY, stdin=text(item))
-        assert (refused.exit_code, "nothing is proven" in says(refused)) == (NOT_VERIFIED, True)
+        assert (refused.exit_code, says(refused)) == (NOT_VERIFIED, text_snapshot)
 
     def test_key_of_another_validator_fails_verification(self) -> None:
         refused = check("-", "--public-key", signer("v2").public_key.hex(), stdin=text(proof()))
@@ -126,21 +127,23 @@ class TestInvalidUsage:
         assert (refused.exit_code, words[0] in says(refused)) == (FAILED, True)
 
     @pytest.mark.parametrize(
-        ("stdin", "why"),
+        "stdin",
         [
-            ("", "is empty"),
-            ("\n", "is empty"),
-            ("error: array index out of bounds", "holds no proof"),
-            (text(proof())[:-8], "holds no proof"),
-            (text(proof())[:-3], "holds no proof"),
-            (base64.b64encode(encode(GENESIS)), "holds no proof"),
-            (encode(GENESIS), "holds no proof"),
-            (b"\xff\xfe", "holds no proof"),
+            pytest.param("", id="empty"),
+            pytest.param("\n", id="blank"),
+            pytest.param("error: array index out of bounds", id="text"),
+            pytest.param(text(proof())[:-8], id="truncated"),
+            pytest.param(text(proof())[:-3], id="broken-base64"),
+            pytest.param(base64.b64encode(encode(GENESIS)), id="genesis-as-base64"),
+            pytest.param(encode(GENESIS), id="genesis"),
+            pytest.param(b"\xff\xfe", id="byte-order-mark"),
         ],
     )
-    def test_input_that_is_not_evidence_is_reported(self, stdin: str | bytes, why: str) -> None:
-        refused = check("-", "--public-key", KEY, stdin=stdin)
-        assert (refused.exit_code, why in says(refused)) == (FAILED, True), refused.output
+    def test_input_that_is_not_evidence_is_reported(self, stdin: str | bytes, text_snapshot: SnapshotAssertion) -> None:
+        refused = check("-", "--public-key", KEY, "-o", "json", stdin=stdin)
+        error = json.loads(refused.stderr)["error"]
+        assert (refused.exit_code, error["field"]) == (FAILED, "FILE")
+        assert error["message"].partition(":")[0] == text_snapshot  # The cause may be a text of the standard library.
 
 
 def test_evidence_file_is_read_from_a_pipe_as_base64_or_bytes() -> None:

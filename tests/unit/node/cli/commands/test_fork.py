@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
@@ -75,20 +77,25 @@ def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: P
 
 
 @pytest.mark.slow
-def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(archive: Path, tmp_path: Path) -> None:
+def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(
+    archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     (tmp_path / "lake.py").write_text(RULES)
     words = ["fork", "--source", archive, "--module"]
     beside = invoke(*words, tmp_path / "lake.py", "--as", "one", "--data", tmp_path / "one").stdout
-    assert "old rules      counter 1.0.0 (a file replaces the rules of its own name)" in beside
+    (kept,) = [line for line in beside.splitlines() if "counter 1.0.0" in line]
+    assert " ".join(kept.split()) == text_snapshot
     (tmp_path / "counter.py").write_text(RULES)
     instead = invoke(*words, tmp_path / "counter.py", "--as", "two", "--data", tmp_path / "two").stdout
     assert "counter 1.0.1" in instead
-    assert "old rules" not in instead
+    assert "counter 1.0.0" not in instead
 
 
-def test_failed_fork_leaves_no_files(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_fork_leaves_no_files(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     words = ["--source", archive, "--data", tmp_path / "new"]
-    assert "would count in both" in invoke("fork", "--as", "aurora", *words).stderr
+    assert invoke("fork", "--as", "aurora", *words).stderr == text_snapshot
     assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
     assert invoke("fork", "--as", "test", "--height", 9, *words).exit_code == NO_ANSWER
     assert invoke("fork", "--as", "test", "--genesis-hash", "0" * 64, *words).exit_code == NOT_VERIFIED
@@ -114,5 +121,5 @@ def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive: Path, tmp_p
     future.export(tmp_path / "test.tar")
     result = invoke("compare", archive, "--source", tmp_path / "test.tar")
     assert result.exit_code == NOT_VERIFIED
-    assert 'height 1: ada counter.add {"by": 3}: ok; counter answers 8' in result.stdout
-    assert 'height 3: ada counter.add {"by": 2}: ok; counter answers 7' in result.stdout
+    assert re.search(r'height 1: ada counter.add \{"by": 3\}: ok; counter \w+ 8', result.stdout)
+    assert re.search(r'height 3: ada counter.add \{"by": 2\}: ok; counter \w+ 7', result.stdout)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
+import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_client.keys import save
@@ -41,14 +44,17 @@ async def answer(*words: object, exit_code: int = 0) -> Any:
     return json.loads(result.output)
 
 
-async def test_separately_signed_copies_are_merged_to_change_governance(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_separately_signed_copies_are_merged_to_change_governance(
+    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     new = signer("new").public_key.hex()
     prepared = await answer("prepare", "directory", "--add-key", new, "--threshold", 2, "--reason", "two of us")
     file, copy = tmp_path / "directory-2.cbor", tmp_path / "copy.cbor"
     assert prepared["file"] == file.name
     copy.write_bytes(file.read_bytes())
     shown = await run("sign", file, "--key", "gov.pem")
-    assert "You are asked to sign directory epoch 2" in shown.output
+    assert "epoch 2" in shown.output
+    assert shown.output.splitlines()[0] == text_snapshot
     assert f"governance key {signer('new').key_id}" in shown.output
     assert "governance threshold" in shown.output
     # No local world could collect the signatures, so they exist only in the file.
@@ -61,23 +67,27 @@ async def test_separately_signed_copies_are_merged_to_change_governance(world: M
 
 @pytest.mark.slow
 async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(
-    world: MemoryWorld, tmp_path: Path
+    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     await answer("prepare", "revoke", LEAKED, "--reason", "stolen", "--out", "leaked.cbor")
     refused = await run("sign", "leaked.cbor", "--key", "new.pem")
     assert refused.exit_code == FAILED
-    assert f"may not sign the revocation of key {LEAKED} (stolen)" in refused.output
+    assert f"{LEAKED} (stolen)" in refused.output
+    assert refused.output.splitlines()[-1] == text_snapshot
     other = tmp_path / "other.cbor"
     await answer("prepare", "revoke", signer("new").key_id, "--out", other)
     mixed = await run("sign", "leaked.cbor", other, "--key", "gov.pem")
-    assert "is another document than leaked.cbor" in mixed.output
+    assert "leaked.cbor" in mixed.output
+    assert mixed.output == text_snapshot
     await answer("sign", "leaked.cbor", "--key", "gov.pem")
     assert (await answer("submit", "leaked.cbor"))["state"] == "submitted"
     async with world.nodes["v0"].client() as client:
         assert [item.key_id for item in (await client.revocations()).statements] == [LEAKED]
 
 
-async def test_file_signed_inside_a_world_directory_needs_no_submit(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_file_signed_inside_a_world_directory_needs_no_submit(
+    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     folder = tmp_path / "agentworld" / "aurora"
     (folder / "keys").mkdir(parents=True)
     (folder / "genesis.cbor").write_bytes(b"")
@@ -85,33 +95,42 @@ async def test_file_signed_inside_a_world_directory_needs_no_submit(world: Memor
     await answer("prepare", "revoke", LEAKED, "--out", "own.cbor")
     (folder / "unsigned" / "leaked.cbor").write_bytes((tmp_path / "own.cbor").read_bytes())
     there = await run("sign", folder / "unsigned" / "leaked.cbor", "--key", "gov.pem")
-    assert "enough have signed it: its world takes it from there" in there.output
-    assert "next: agentworld governance submit own.cbor" in (await run("sign", "own.cbor", "--key", "gov.pem")).output
+    assert "governance submit" not in there.output
+    assert there.output.splitlines()[-1] == text_snapshot
+    assert "agentworld governance submit own.cbor" in (await run("sign", "own.cbor", "--key", "gov.pem")).output
 
 
-async def test_revoking_an_untrusted_key_prints_a_warning(world: MemoryWorld) -> None:
-    says = "The world trusts no key with this id"
-    for key_id, warned in ((signer("v0").key_id, False), ("ab" * 16, True)):
+async def test_revoking_an_untrusted_key_prints_a_warning(world: MemoryWorld, text_snapshot: SnapshotAssertion) -> None:
+    lines = []
+    for key_id in (signer("v0").key_id, "ab" * 16):
         prepared = await run("prepare", "revoke", key_id, "--out", "lost.cbor")
         asked = await run("sign", "lost.cbor", "--key", "gov.pem")
-        assert [says in item.output for item in (prepared, asked)] == [warned, warned]
+        lines.append([item.output.replace(key_id, "KEY_ID").splitlines() for item in (prepared, asked)])
+    for trusted, untrusted in zip(*lines, strict=True):
+        warning = [line for line in untrusted if line not in trusted]
+        assert warning
+        assert warning == text_snapshot
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("words", "says"),
+    ("words", "field"),
     [
         (("prepare", "revoke", "ab"), "KEY_ID"),
-        (("prepare", "directory", "--remove-key", LEAKED), "is no governance key"),
-        (("prepare", "directory", "--add-key", "ab"), "is not a public key"),
+        (("prepare", "directory", "--remove-key", LEAKED), "--remove-key"),
+        (("prepare", "directory", "--add-key", "ab"), "--add-key"),
         (("prepare", "directory", "--threshold", 9), "governance_threshold"),
-        (("sign", "gov.pem", "--key", "gov.pem"), "is no document to sign"),
-        (("submit", "nothing.cbor"), "cannot be read"),
+        (("sign", "gov.pem", "--key", "gov.pem"), "gov.pem"),
+        (("submit", "nothing.cbor"), "nothing.cbor"),
     ],
+    ids=["key-id", "remove-key", "add-key", "threshold", "not-a-document", "missing-file"],
 )
-async def test_invalid_arguments_are_refused(world: MemoryWorld, words: tuple[object, ...], says: str) -> None:
+async def test_invalid_arguments_are_refused(
+    world: MemoryWorld, words: tuple[object, ...], field: str, text_snapshot: SnapshotAssertion
+) -> None:
     result = await run(*words)
-    assert (result.exit_code, says in result.output) == (FAILED, True), result.output
+    assert (result.exit_code, field in result.output) == (FAILED, True), result.output
+    assert result.output.replace(os.strerror(errno.ENOENT), "<ENOENT>") == text_snapshot
     assert world.nodes["v0"].node.ledger.chain.directories[-1].directory.epoch == 1
 
 

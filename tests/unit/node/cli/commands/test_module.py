@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode_value
@@ -45,7 +48,8 @@ def test_check_reports_an_invalid_module(tmp_path: Path) -> None:
         assert result.exit_code == FAILED
         assert "invalid_module" in result.stderr
         assert words in result.stderr
-    assert "cannot be read" in invoke("check", tmp_path / "missing").stderr
+    missing = invoke("check", tmp_path / "missing")
+    assert (missing.exit_code, os.strerror(errno.ENOENT) in missing.stderr) == (FAILED, True)
 
 
 def test_run_keeps_the_state_between_calls(tmp_path: Path) -> None:
@@ -107,20 +111,23 @@ def batch_answering(body: str) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("answer", "exit_code"),
     [
-        ("(call $pack (i32.const 1) (i32.const 3))", "the same outputs"),
-        ("(call $pack (i32.const 4) (i32.const 3))", "answer 1 is another one than reduce gives"),
-        ("(call $pack (i32.const 7) (i32.const 7))", "a list of 1 to 2 outputs"),
-        ("(call $pack (local.get $at) (local.get $len))", "a list of 1 to 2 outputs"),
-        ("(unreachable)", "reduce_batch: trap"),
+        pytest.param("(call $pack (i32.const 1) (i32.const 3))", 0, id="same"),
+        pytest.param("(call $pack (i32.const 4) (i32.const 3))", FAILED, id="different"),
+        pytest.param("(call $pack (i32.const 7) (i32.const 7))", FAILED, id="too-many"),
+        pytest.param("(call $pack (local.get $at) (local.get $len))", FAILED, id="not-a-list"),
+        pytest.param("(unreachable)", FAILED, id="trap"),
     ],
 )
-def test_compare_checks_batch_outputs_against_single_calls(tmp_path: Path, answer: str, words: str) -> None:
+def test_compare_checks_batch_outputs_against_single_calls(
+    tmp_path: Path, answer: str, exit_code: int, text_snapshot: SnapshotAssertion
+) -> None:
     (tmp_path / "m.wasm").write_bytes(batch_answering(answer))
     result = invoke("compare", tmp_path / "m.wasm", "-i", EXAMPLE / "input.json", "--items", 2)
-    assert words in result.stdout + result.stderr
-    assert (result.exit_code == 0) == (words == "the same outputs")
+    assert result.exit_code == exit_code
+    # The details of a trap come from wasmtime.
+    assert "".join(result.output.splitlines()[0].partition(": trap")[:2]).strip() == text_snapshot
 
 
 def test_compare_passes_the_state_from_one_item_to_the_next(tmp_path: Path) -> None:
@@ -171,12 +178,13 @@ def test_invalid_json_input_is_refused(tmp_path: Path, text: str) -> None:
     assert "--input" in result.stderr
 
 
-def test_state_option_requires_a_map_as_input(tmp_path: Path) -> None:
+def test_state_option_requires_a_map_as_input(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     for name, content in (("a.json", b"[1]"), ("a.bin", b"\x01"), ("b.bin", b"\xff")):
         (tmp_path / name).write_bytes(content)
         result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / name, "--state", tmp_path / "state")
         assert result.exit_code == FAILED
-        assert "hold a state" in result.stderr
+        assert "--state" in result.stderr
+        assert result.stderr.split(": ")[1].strip() == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -209,7 +217,9 @@ def test_check_prints_the_content_hash_of_the_file() -> None:
 
 
 @pytest.mark.slow
-def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(tmp_path: Path) -> None:
+def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     script = tmp_path / "My lake.py"
     script.write_text('from agentworld import on\n\n@on("lake.fish")\ndef fish(state, action):\n    return 7\n')
     result = invoke("build", script, "--into", tmp_path / "built")
@@ -221,6 +231,6 @@ def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(tmp_path: Pa
 
     script.with_suffix(".json").write_text('{"fish": "data of somebody"}')
     refused = invoke("build", script)
-    assert (refused.exit_code, "no manifest" in refused.stderr) == (FAILED, True), refused.output
+    assert (refused.exit_code, refused.stderr) == (FAILED, text_snapshot)
     script.write_text("def fish(:\n")
     assert 'lake.py", line 1' in invoke("build", script).stderr

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
@@ -43,7 +44,7 @@ def test_a_rule_for_an_unknown_event_is_reported_once(node: Node, gov: tuple[str
 
 
 def test_republishing_assigns_versions_and_reuses_registered_ones(
-    node: Node, gov: tuple[str, str], tmp_path: Path
+    node: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     lake = tmp_path / "lake.py"
 
@@ -57,13 +58,14 @@ def test_republishing_assigns_versions_and_reuses_registered_ones(
     assert publish("boats")["version"] == "1.0.1"
     unchanged = publish("boats")
     assert unchanged["version"] == "1.0.1"
-    assert "is already active" in unchanged["warnings"][0]["message"]
+    assert unchanged["warnings"] == text_snapshot
     assert publish("nets")["version"] == "1.0.0", "earlier rules are activated under their own version"
     assert active_versions() == {"lake": "1.0.0"}
 
-    for options, message in ((["--version", "1.0.1"], "--version"), (["--register-only"], "is already registered")):
+    for options, token in ((["--version", "1.0.1"], "--version"), (["--register-only"], "1.0.0")):
         refused = invoke("module", "publish", lake, *options, *gov)
-        assert (refused.exit_code, message in refused.stderr) == (FAILED, True), refused.output
+        assert (refused.exit_code, token in refused.stderr) == (FAILED, True), refused.output
+        assert refused.stderr == text_snapshot
 
     # Proposals that are never applied cost no compilation.
     lake.write_text(RULES.format(table="rods"))
@@ -76,11 +78,12 @@ def test_republishing_assigns_versions_and_reuses_registered_ones(
     proposed = done("module", "publish", lake, *gov)
     assert proposed["version"] == "2.0.1"
     changes = done("proposal", "show", proposed["proposal"])["for_clients"]
-    assert changes == ["lake: the table boats is no longer used; its rows stay in the state"]
+    assert ["boats" in line for line in changes] == [True]
+    assert changes == text_snapshot
 
     approve_and_apply(done("module", "deactivate", "lake", "--reason", "dry", *gov)["proposal"], gov)
     assert active_versions() == {}
-    assert "is not active" in invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr
+    assert invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr == text_snapshot
 
 
 def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER, ProgressVerdict
@@ -30,37 +31,42 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
 
 
 @pytest.mark.parametrize(
-    ("status", "found", "causes"),
+    ("status", "found", "tokens"),
     [
         (WELL, document(peer("v1"), peer("v2")), []),
         (WELL, document(), []),  # the only node of its world
         (WELL, document(peer("v1"), heard_by=None, inbound=10), []),
-        (WELL, document(peer("v1"), peer("v2", connected=False)), ["no connection with v2"]),
-        (BEHIND, document(), ["no peer is listed, and none is connected"]),
+        (WELL, document(peer("v1"), peer("v2", connected=False)), ["v2"]),
+        (BEHIND, document(), ["peer"]),
         (
             BEHIND,
             document(peer("v1", connected=False), peer("v2", connected=False), heard_by=0),
-            ["none of the 2 listed peers is connected"],
+            ["2"],
         ),
         (
             BEHIND,
             {**document(peer("v1", connected=False)), "unresolved": ["v1.peers"]},
-            ["no name server says anything about v1.peers"],
+            ["v1.peers"],
         ),
-        (BEHIND, document(peer("v1")), ["not in step: 90 blocks behind"]),
+        (BEHIND, document(peer("v1")), ["90 blocks behind"]),
         (CLOCKS, document(peer("v1")), ["the block is ahead by 70 s"]),
         (
             WELL,
             document(peer("v1", bans=[BAN]), peer("", listed=False, connected=False, bans=[BAN])),
-            ["v1 is banned from head for 9 s: is forged", "12D3 is banned from head for 9 s: is forged"],
+            ["v1", "12D3"],
         ),
-        (WELL, document(peer("v1"), inbound=11), ["the inbound queue has dropped 11 messages of 1000"]),
-        (WELL, document(peer("v1"), heard_by=0), ["no peer takes part in lookups, so only listed peers are found"]),
+        (WELL, document(peer("v1"), inbound=11), ["11"]),
+        (WELL, document(peer("v1"), heard_by=0), ["peer"]),
+    ],
+    ids=[
+        *("healthy", "single-node", "few-drops", "one-disconnected", "no-peers", "all-disconnected", "dns"),
+        *("lagging", "clocks", "bans", "many-drops", "no-discovery"),
     ],
 )
 def test_each_problem_is_reported_once_with_a_remedy(
-    status: NodeStatus, found: dict[str, Any], causes: list[str]
+    status: NodeStatus, found: dict[str, Any], tokens: list[str], text_snapshot: SnapshotAssertion
 ) -> None:
     told = list(find_problems(status, found))
-    assert [finding.cause for finding in told] == causes
+    assert all(token in finding.cause for token, finding in zip(tokens, told, strict=True))
+    assert [f"{finding.cause}; {finding.remedy}" for finding in told] == text_snapshot
     assert all(finding.remedy for finding in told)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode
@@ -131,13 +132,13 @@ class TestVerify:
         result = invoke("verify", folder, "-o", "json")
         assert (result.exit_code, json.loads(result.stderr)["error"]["code"]) == (FAILED, BlobCorrupt.code)
 
-    def test_missing_or_empty_source_is_reported(self, tmp_path: Path) -> None:
+    def test_missing_or_empty_source_is_reported(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
         for place in (tmp_path / "none", tmp_path):
             result = invoke("verify", place)
             assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
         write_data_dir(tmp_path / "empty", a_chain(), [])
         result = invoke("verify", tmp_path / "empty")
-        assert (result.exit_code, "no block yet" in result.stderr) == (FAILED, True)
+        assert (result.exit_code, result.stderr) == (FAILED, text_snapshot)
 
 
 class TestInspect:
@@ -164,11 +165,11 @@ class TestInspect:
             assert document(invoke("inspect", kind, name, "--source", data, "-o", "json"))["proof"]
         assert contents(data) == before
 
-    def test_height_option_reads_a_past_state(self, data: Path) -> None:
+    def test_height_option_reads_a_past_state(self, data: Path, text_snapshot: SnapshotAssertion) -> None:
         found = document(invoke("inspect", "object", "lamp", "--height", 5, "--source", data, "-o", "json"))
         assert (found["height"], found["value"]["data"]) == (5, {"lit": False})
         result = invoke("inspect", "object", "lamp", "--height", 3, "--source", data)
-        assert (result.exit_code, "no such key" in result.stderr) == (FAILED, True)
+        assert (result.exit_code, result.stderr) == (FAILED, text_snapshot)
         assert invoke("inspect", "object", "lamp", "--height", 99, "--source", data).exit_code == NO_ANSWER
 
     @pytest.mark.parametrize(
@@ -211,7 +212,7 @@ class TestDiff:
 class TestArchives:
     @pytest.mark.slow
     def test_data_directory_is_exported_verified_imported_and_verified_again(
-        self, data: Path, chain: Chain, tmp_path: Path
+        self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
         archive, trust = tmp_path / "world.tar", ("--genesis-hash", genesis_hash(chain.genesis))
         report = document(invoke("export", archive, "--source", data, *trust, "-o", "json"))
@@ -226,7 +227,7 @@ class TestArchives:
         result = invoke("export", tmp_path / "five.tar", "--height", 5, "--source", folder)
         assert (result.exit_code, "archive hash" in result.stdout) == (0, True)
         result = invoke("import", tmp_path / "five.tar", "--data", tmp_path / "five")
-        assert "a world goes on from its own folder" in result.stdout
+        assert result.stdout.splitlines()[-1] == text_snapshot
 
     def test_failed_export_writes_nothing(self, data: Path, tmp_path: Path) -> None:
         (tmp_path / "mine").write_text("mine")
@@ -236,12 +237,14 @@ class TestArchives:
         assert invoke("export", tmp_path / "world.tar", "--source", data, *wrong).exit_code == NOT_VERIFIED
         assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
-    def test_invalid_archive_is_reported_and_nothing_is_written(self, tmp_path: Path) -> None:
+    def test_invalid_archive_is_reported_and_nothing_is_written(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         (tmp_path / "world.tar").write_bytes(b"garbage" * 200)
         for words in (("verify",), ("import", "--data", tmp_path / "data")):
             result = invoke(*words, tmp_path / "world.tar", "-o", "json")
             assert result.exit_code == FAILED, result.output
-            assert json.loads(result.stderr)["error"]["message"] == "is no archive of a world"
+            assert json.loads(result.stderr)["error"]["message"] == text_snapshot
         assert [path.name for path in tmp_path.iterdir()] == ["world.tar"]
         assert invoke("import", tmp_path / "none.tar", "--data", tmp_path / "data").exit_code == FAILED
         assert invoke("import", tmp_path / "world.tar").exit_code == USAGE
@@ -250,12 +253,14 @@ class TestArchives:
 class TestCompare:
     """``agentworld compare`` finds the first height at which two sources diverge."""
 
-    def test_identical_sources_agree(self, data: Path) -> None:
+    def test_identical_sources_agree(self, data: Path, text_snapshot: SnapshotAssertion) -> None:
         found = document(invoke("compare", data, "--source", data, "-o", "json"))
         assert found == {"agreed": 8, "compared": 8, "probes": 1, "divergence": None, "outcome": None}
-        assert "The same up to height 8" in invoke("compare", data, "-s", data).stdout
+        assert invoke("compare", data, "-s", data).stdout == text_snapshot
 
-    def test_different_batches_are_reported_with_height_and_position(self, data: Path, forked: Path) -> None:
+    def test_different_batches_are_reported_with_height_and_position(
+        self, data: Path, forked: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         result = invoke("compare", forked, "--source", data, "--replay", "-o", "json")
         assert result.exit_code == NOT_VERIFIED
         found = json.loads(result.stdout)["divergence"]
@@ -263,15 +268,16 @@ class TestCompare:
         assert [item["right"] for item in found["verdicts"]] == [True, True]
         text = invoke("compare", forked, "--source", data, "--replay")
         assert text.exit_code == NOT_VERIFIED
-        assert "They part at height 8 (found by comparing 4 of 8 heights)" in text.stdout
-        assert "the batches differ from position 0 on" in text.stdout
-        assert "right: execution and the quorum's certificate agree" in text.stdout
+        tokens = ("height 8", "4 of 8", "position 0", "certificate")
+        assert all(token in text.stdout for token in tokens)
+        lines = [" ".join(line.split()) for line in text.stdout.splitlines() if any(token in line for token in tokens)]
+        assert lines == text_snapshot
         assert invoke("compare", forked, "--source", data, "--to", 7).exit_code == 0
         assert invoke("compare", forked, "--source", data, "--to", 9).exit_code == NO_ANSWER
 
     @pytest.mark.slow
     def test_different_results_identify_the_action_and_the_wrong_source(
-        self, data: Path, chain: Chain, tmp_path: Path
+        self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
         moves = [action("ada", "agent.move", {"to": [9, 9]}, 5), action("bob", "agent.move", {"to": [8, 8]}, 4)]
         longer = a_chain()
@@ -287,4 +293,6 @@ class TestCompare:
         assert found["difference"]["action_id"] == moves[1].action_id
         assert [item["right"] for item in found["verdicts"]] == [True, False]
         text = invoke("compare", wrong, "--source", right, "--replay").stdout
-        assert f"the first difference is of action {moves[1].action_id} (position 1)" in text
+        lines = [" ".join(line.split()) for line in text.splitlines() if moves[1].action_id in line]
+        assert "position 1" in lines[0]
+        assert lines[0] == text_snapshot

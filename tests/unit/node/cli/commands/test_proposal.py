@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
@@ -71,7 +74,7 @@ def done(*words: object) -> dict[str, Any]:
 
 
 def approve_and_apply(number: int, gov: tuple[str, str]) -> None:
-    assert done("proposal", "shadow", number, *gov)["status"] == "ok"
+    assert done("proposal", "dry-run", number, *gov)["status"] == "ok"
     assert done("proposal", "approve", number, *gov, "--agent", "second")["state"] == "approved"
     assert done("proposal", "apply", number, *gov)["state"] == "applied"
 
@@ -86,14 +89,14 @@ def count(node: Node) -> Any:
 
 @pytest.mark.slow
 def test_module_is_published_called_upgraded_and_rolled_back(
-    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path
+    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    assert "no module is active" in invoke("module", "list").stdout
+    assert invoke("module", "list").stdout == text_snapshot
     published = done("module", "publish", COUNTER, "--manifest", MANIFEST, *gov)
     assert published["proposal"] == 1
     refused = invoke("proposal", "apply", 1, *gov)
     assert (refused.exit_code, "not approved" in refused.stderr) == (FAILED, True), refused.output
-    report = done("proposal", "shadow", 1, *gov)
+    report = done("proposal", "dry-run", 1, *gov)
     assert (report["status"], report["changes"]) == ("ok", ["registers counter@1.0.0", "activates counter@1.0.0"])
     own = invoke("proposal", "approve", 1, *gov)
     assert (own.exit_code, "author" in own.stderr, "--agent second" in own.stderr) == (FAILED, True, True), own.output
@@ -115,8 +118,10 @@ def test_module_is_published_called_upgraded_and_rolled_back(
     assert (shown["state"], shown["value"]) == ([7, 2], {"state": encode_value([7, 2]).hex()})
     told = invoke("follow", "--from", 1, "--no-follow").stdout
     assert "module counter: counter.changed" in told
-    assert "changed its state" not in told
-    assert "changed its state" in invoke("follow", "--from", 1, "--no-follow", "--kind", "module.*").stdout
+    unfiltered = invoke("follow", "--from", 1, "--no-follow", "--kind", "module.*").stdout
+    hidden = sorted({line.strip() for line in unfiltered.splitlines() if line not in told.splitlines()})
+    assert hidden, "state changes are shown only on request"
+    assert hidden == text_snapshot
     assert active["failed_calls"] == []
 
     newer = {**json.loads(MANIFEST.read_text()), "version": "1.1.0", "name": "A better total"}
@@ -137,7 +142,7 @@ def test_module_is_published_called_upgraded_and_rolled_back(
     assert count(node) == [8, 3], "with the state that it had then"
     (tmp_path / "other.json").write_text(json.dumps({**newer, "name": "Another"}))
     other = invoke("module", "publish", COUNTER, "--manifest", tmp_path / "other.json", *gov)
-    assert (other.exit_code, "another manifest" in other.stderr) == (FAILED, True), other.output
+    assert (other.exit_code, other.stderr) == (FAILED, text_snapshot)
     assert [item["state"] for item in done("proposal", "list")["proposals"]] == ["applied"] * 4
     for words in (
         ("module", "list"),
@@ -149,7 +154,9 @@ def test_module_is_published_called_upgraded_and_rolled_back(
 
 
 @pytest.mark.slow
-def test_each_step_prints_a_next_command_that_works(node: Node, here: str, ada: tuple[str, ...]) -> None:
+def test_each_step_prints_a_next_command_that_works(
+    node: Node, here: str, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+) -> None:
     said = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--gateway", here)
     steps = []
     while "next: agentworld " in said.stdout:
@@ -157,11 +164,12 @@ def test_each_step_prints_a_next_command_that_works(node: Node, here: str, ada: 
         steps.append(words[1])
         said = invoke(*words)
     assert (said.exit_code, said.stdout) == (0, "proposal 1 is applied\n"), said.output
-    assert steps == ["shadow", "approve", "apply"]
+    assert steps == ["dry-run", "approve", "apply"]
     refused = invoke("proposal", "list", "--gateway", here.replace("localhost", "http://127.0.0.1"))
     assert "applied" in refused.stdout
     other = invoke("module", "rollback", "counter", "--reason", "a mistake", "--key", ada[1])
-    assert "leave --key out" in other.stderr
+    assert "--key" in other.stderr
+    assert other.stderr == text_snapshot
 
 
 def test_the_state_limit_is_changed_by_a_proposal(node: Node, gov: tuple[str, str]) -> None:
@@ -179,7 +187,7 @@ def test_key_is_required_without_a_local_world(node: Node) -> None:
 
 @pytest.mark.slow
 def test_module_list_reports_failed_calls(
-    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path
+    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     manifest = json.loads(MANIFEST.read_text())
     manifest["limits"]["max_gas"] = 10
@@ -192,7 +200,10 @@ def test_module_list_reports_failed_calls(
     (active,) = done("module", "list")["modules"]
     says = "it needs more than its max_gas of 10: do less at once, or in parts at beats"
     assert active["failed_calls"] == [{"height": node.ledger.height, "code": "out_of_fuel", "detail": says}]
-    assert "counter: 1 of its calls failed in the last 64 blocks" in invoke("module", "list").stdout
+    assert (
+        invoke("module", "list").stdout.splitlines()[-1].replace(f"height {node.ledger.height}", "height <height>")
+        == text_snapshot
+    )
 
 
 @pytest.mark.slow
@@ -207,7 +218,7 @@ def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
     (tmp_path / "wrong.json").write_text(json.dumps(manifest))
     done("module", "publish", COUNTER, "--manifest", tmp_path / "wrong.json", *gov)
     assert done("proposal", "show", 1)["changes"]["register"] == [manifest]
-    result = invoke("proposal", "shadow", 1, *gov)
+    result = invoke("proposal", "dry-run", 1, *gov)
     assert result.exit_code == FAILED
     assert "CAPS_DENIED" in result.stdout
     assert "ABI_INCOMPATIBLE" in result.stdout
@@ -246,17 +257,18 @@ def test_file_that_is_not_webassembly_is_refused_before_anything_is_sent(
 
 
 @pytest.mark.slow
-def test_suspicious_subscription_gets_a_warning(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_suspicious_subscription_gets_a_warning(
+    node: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     kinds = ["agent.move", "agent.moved", "agent.*", "*", "counter.changed"]
     subscriptions = [{"event_kinds": kinds}, {"action_kinds": ["counter.*", "counter.add", "*"]}]
     manifest = {**json.loads(MANIFEST.read_text()), "subscriptions": subscriptions}
     (tmp_path / "manifest.json").write_text(json.dumps(manifest))
     published = done("module", "publish", COUNTER, "--manifest", tmp_path / "manifest.json", *gov)
-    assert [warning["message"] for warning in published["warnings"]] == [
-        "counter.* takes mistyped actions, too; name each kind that the module has a rule for",
-        "there is no event agent.move; perhaps agent.moved is meant",
-    ]
-    report = done("proposal", "shadow", 1, *gov)
+    wildcard, misspelled = messages = [warning["message"] for warning in published["warnings"]]
+    assert ("counter.*" in wildcard, "agent.moved" in misspelled) == (True, True)
+    assert messages == text_snapshot
+    report = done("proposal", "dry-run", 1, *gov)
     assert (report["status"], report["warnings"]) == ("ok", published["warnings"])
 
 
@@ -264,21 +276,25 @@ def test_suspicious_subscription_gets_a_warning(node: Node, gov: tuple[str, str]
     ("words", "says"),
     [
         (("module", "publish", "nowhere.wasm", "--manifest", str(MANIFEST)), "nowhere.wasm"),
-        (("module", "publish", str(COUNTER), "--manifest", str(COUNTER)), "is not text"),
-        (("proposal", "approve", "7"), "there is no such proposal"),
+        (("module", "publish", str(COUNTER), "--manifest", str(COUNTER)), "counter.wasm"),
+        (("proposal", "approve", "7"), "7"),
         (("proposal", "create", str(MANIFEST)), "changes"),
     ],
+    ids=["missing-module", "binary-manifest", "unknown-proposal", "invalid-changes"],
 )
 def test_invalid_file_or_proposal_number_is_reported(
-    node: Node, gov: tuple[str, str], words: tuple[str, ...], says: str
+    node: Node, gov: tuple[str, str], words: tuple[str, ...], says: str, text_snapshot: SnapshotAssertion
 ) -> None:
     result = invoke(*words, *gov)
     assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
+    assert result.stderr.replace(os.strerror(errno.ENOENT), "<ENOENT>") == text_snapshot
 
 
-def test_non_governance_key_is_refused_before_anything_is_sent(node: Node, ada: tuple[str, ...]) -> None:
+def test_non_governance_key_is_refused_before_anything_is_sent(
+    node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+) -> None:
     result = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--key", ada[1])
-    assert (result.exit_code, "no governance key" in result.stderr) == (FAILED, True), result.output
+    assert (result.exit_code, result.stderr) == (FAILED, text_snapshot)
     assert node.ledger.height == 0
 
 

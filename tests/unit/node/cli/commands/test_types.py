@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
@@ -44,7 +45,7 @@ def harbour(node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Pa
 
 
 def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
-    harbour: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+    harbour: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     fields = ("to=south", "name=12", "slow=true", 'crew=["a=b"]', "depth=-3", "more=007")
     said = done("submit", *ada, "harbour.sail", *fields)["results"]["harbour"]
@@ -53,15 +54,16 @@ def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     assert done("submit", *ada, "harbour.look", '{"a": "="}', "b=2")["results"]["harbour"] == {"a": "=", "b": 2}
     height = harbour.ledger.chain.height
     for words, says in (
-        (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50; nothing"),
+        (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50"),
         (("harbour.fish", "nets=1.5"), "1.5"),
         (("harbour.look", "b=1.5"), "1.5"),
-        (("harbour.fish", "nets=1", "nets=2"), "nets: is given twice"),
-        (("nets=1",), "nets: has no kind before it"),
-        (("harbour.sail", "to=north", "crew=[ada]"), "put the whole value in single quotes"),
+        (("harbour.fish", "nets=1", "nets=2"), "nets:"),
+        (("nets=1",), "nets:"),
+        (("harbour.sail", "to=north", "crew=[ada]"), "crew"),
     ):
         result = invoke("submit", *ada, *words)
         assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
+        assert result.stderr == text_snapshot
     assert harbour.ledger.chain.height == height
 
     async def too_old(_self: GatewayClient) -> None:
@@ -71,7 +73,9 @@ def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     assert "committed" in invoke("submit", *ada, "harbour.fish", "nets=50").stdout
 
 
-def test_proposal_lists_the_api_changes_for_clients(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_proposal_lists_the_api_changes_for_clients(
+    harbour: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     rules = HARBOUR
     for old, new in (
         ("range(1, 11)", "range(1, 6)"),
@@ -85,36 +89,28 @@ def test_proposal_lists_the_api_changes_for_clients(harbour: Node, gov: tuple[st
     ):
         rules = rules.replace(old, new)
     number = propose(tmp_path, rules, "1.1.0", gov)
-    nets = "a whole number from 1 to {}; how many nets the boat casts"
-    assert done("proposal", "show", number)["for_clients"] == [
-        f"harbour: nets of harbour.fish is now ({nets.format(5)}), and was ({nets.format(10)})",
-        "harbour: harbour.fish also needs boat (text)",
-        "harbour: harbour.fish also has bait (true or false; may be left out, for true)",
-        "harbour: harbour.look now names its fields: far",
-        "harbour: harbour.sail no longer has depth",
-        'harbour: more of harbour.sail is now (any value; may be left out, for 7), and was (any value; may be left out, for "7")',  # noqa: E501
-        "harbour: the action pier.* is gone",
-        "harbour: the action pier.walk is new",
-        "harbour: harbour.caught also has boat",
-    ]
-    for words in (("show", number), ("shadow", number, *gov)):
-        assert "  for clients: harbour: the action pier.* is gone\n" in invoke("proposal", *words).stdout
+    upgrade = done("proposal", "show", number)["for_clients"]
+    names = ("nets", "boat", "bait", "far", "depth", "more", "pier.*", "pier.walk", "harbour.caught")
+    assert all(name in line for name, line in zip(names, upgrade, strict=True))
+    assert upgrade == text_snapshot
+    for words in (("show", number), ("dry-run", number, *gov)):
+        assert f": {upgrade[names.index('pier.*')]}\n" in invoke("proposal", *words).stdout
     done("proposal", "approve", number, *gov, "--agent", "second")
     done("proposal", "apply", number, *gov)
     assert done("proposal", "show", number)["for_clients"] == []
 
     number = done("module", "rollback", "harbour", "--reason", "too few nets", *gov)["proposal"]
-    assert "harbour: harbour.fish no longer has boat" in done("proposal", "show", number)["for_clients"]
+    assert [line for line in done("proposal", "show", number)["for_clients"] if "boat" in line] == text_snapshot
     manifest = json.loads((tmp_path / "harbour.json").read_text()) | {"version": "3.0.0", "wasm_hash": "0" * 64}
     active = {"module_id": "harbour", "version": "3.0.0"}
-    for changes, says in (
-        ({"deactivate": [{"module_id": "harbour", "reason": "storm"}]}, "the action harbour.fish is gone"),
-        ({"activate": [active]}, "what changes is not known: there is no version 3.0.0"),
-        ({"register": [manifest], "activate": [active]}, "what changes is not known: "),
+    for changes in (
+        {"deactivate": [{"module_id": "harbour", "reason": "storm"}]},
+        {"activate": [active]},
+        {"register": [manifest], "activate": [active]},
     ):
         (tmp_path / "changes.json").write_text(json.dumps(changes))
         number = done("proposal", "create", tmp_path / "changes.json", *gov)["proposal"]
-        assert done("proposal", "show", number)["for_clients"][0].startswith(f"harbour: {says}")
+        assert done("proposal", "show", number)["for_clients"][0] == text_snapshot
 
 
 def test_client_keeps_action_order_and_validates_against_upgraded_rules(
