@@ -26,56 +26,100 @@ from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.tree import Tree
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, a_receipt, manifest
+from wirespec.reference import table
 from wirespec.samples import genesis
 
 EVENT_DESCRIPTIONS = {
-    "agent.registered": "Its id belongs to this key for ever. That of a [helper](../guides/writing-rules.md#helpers) has `helper`.",
-    "agent.moved": "",
-    "agent.left": "It has [left](../guides/python-agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
-    "object.created": "",
-    "object.updated": "",
-    "object.deleted": "",
-    "message.sent": "It waits in the mailbox of `to`, under `sequence`. Of more than 256 the oldest is gone.",
-    "mailbox.cleared": "The messages `first` to `last` are gone.",
-    "action.rejected": "The world has refused it, with one of the codes [above](#refusals).",
-    "action.taken": "Only modules know this kind.",
-    "action.overridden": "A module has replaced the action.",
-    "step.started": "A block begins. `time_ms` never goes back.",
-    "step.rules_changed": "A new [protocol version](../operations/upgrades.md#protocol-versions) applies from the next block. "
-    "Agents with a key of `governance` are helpers.",
-    "step.beat": "Time has [passed](modules.md#time). The next beat comes when `due_ms` is over.",
-    "nonces.used": "Agent, key id and nonce of each action in the block.",
-    "directory.scheduled": "New members or keys become active at `effective_height`.",
-    "module.emitted": "An event of a module's own `kind`, to which others may subscribe.",
-    "module.state_updated": "",
-    "module.rows_changed": "Each row by its table and key; null when it is gone.",
-    "module.call_failed": "The call has changed nothing. `detail` may be what the module [says](modules.md#failures).",
+    "agent.registered": (
+        "An agent has registered, and its ID is permanently bound to this key. `helper` is present only for a "
+        "[helper](../concepts/glossary.md#rules-and-governance)."
+    ),
+    "agent.moved": "An agent has moved to another position.",
+    "agent.left": "An agent has left the world. If a rule removed it, the event also has `module_id` and `reason`.",
+    "object.created": "An agent has created an object.",
+    "object.updated": "The owner of an object has updated its data.",
+    "object.deleted": "The owner of an object has deleted it.",
+    "message.sent": (
+        "A message was added to the mailbox of `to`, with the number `sequence`. If the mailbox then has more than "
+        "256 messages, the oldest is dropped."
+    ),
+    "mailbox.cleared": "The messages from `first` to `last` were deleted from a mailbox.",
+    "action.rejected": "The world has refused an action, with one of the [refusal codes](#refusals).",
+    "action.taken": "The world has accepted a custom action, which modules handle instead of the kernel.",
+    "action.overridden": "A module has replaced an action with another action.",
+    "step.started": "The execution of a block has started. `time_ms` never decreases.",
+    "step.rules_changed": (
+        "A new [protocol version](protocol-versions.md) applies from the next block. Agents with a key in "
+        "`governance` become helpers."
+    ),
+    "step.beat": "A beat (periodic timer event) has occurred. The next beat is due at `due_ms`.",
+    "nonces.used": "The block has used these nonces. Each entry has the agent, the key ID and the nonce of an action.",
+    "directory.scheduled": "A membership directory with new members or keys becomes active at `effective_height`.",
+    "module.emitted": (
+        "A module has emitted a custom event, which is named in `kind`. Other modules can subscribe to it."
+    ),
+    "module.state_updated": "A module has changed its state.",
+    "module.rows_changed": "A module has changed rows, which are listed by table and key. A deleted row is null.",
+    "module.call_failed": (
+        "A module call has [failed](modules.md) and changed nothing. `detail` can contain the module's error message."
+    ),
     "rule.decided": "A module has allowed or denied an action.",
-    "resources.granted": "Governance has given an agent some of a resource.",
-    "resources.charged": "An agent has paid what modules ask.",
-    "policy.decided": "Whether a module may have an effect outside of the world.",
-    "effect.queued": "It waits for its execution.",
-    "effect.settled": "",
-    "effect.expired": "No receipt came in time.",
-    "artifact.put": "A piece of a module's code.",
-    "artifact.discarded": "Others for the same module came.",
-    "artifact.removed": "By governance, or because its room was [needed](../guides/governance.md#limits).",
-    "proposal.created": "",
-    "proposal.shadowed": "It was checked.",
-    "proposal.approved": "By another key than the author's.",
-    "proposal.applied": "It is in force from the next block on.",
-    "proposal.rejected": "",
-    "manifest.updated": "That of the world.",
-    "module.registered": "The version can be activated.",
-    "module.upgraded": "Likewise, for a version that follows another one.",
-    "module.activated": "",
-    "module.deactivated": "",
-    "module.rolled_back": "The module is what it was before its last change.",
-    "capability.granted": "Modules that require it may ask for effects of these kinds.",
-    "capability.revoked": "",
-    "policy.set": "The rules for effects were replaced.",
+    "resources.granted": "Governance has granted an amount of a resource to an agent.",
+    "resources.charged": "An agent has paid the cost that modules charge for an action.",
+    "policy.decided": (
+        "The policy has allowed or denied an effect, which is an operation outside the world that a module requested."
+    ),
+    "effect.queued": "An effect is waiting for a worker to perform it.",
+    "effect.settled": "A worker has reported the outcome of an effect in a signed receipt.",
+    "effect.expired": "An effect has expired before its receipt arrived.",
+    "artifact.put": "A piece of a module's code was uploaded.",
+    "artifact.discarded": (
+        "The uploaded pieces of a module's code were discarded, because they do not match the artifact's hash."
+    ),
+    "artifact.removed": (
+        "A module's code was removed, either by governance or to [free space](../guides/governance.md) for other "
+        "code."
+    ),
+    "proposal.created": "A governance proposal was created.",
+    "proposal.shadowed": "The dry run of a proposal has finished, with the result in `report`.",
+    "proposal.approved": (
+        "A proposal was approved with a key other than the author's. `settled` is true if it now has enough "
+        "approvals."
+    ),
+    "proposal.applied": "A proposal was applied. Its changes take effect in the next block.",
+    "proposal.rejected": "A proposal was rejected.",
+    "manifest.updated": "The world manifest has changed.",
+    "module.registered": "A module version was registered, and can now be activated.",
+    "module.upgraded": "A module version was registered as the successor of `from_version`, and can now be activated.",
+    "module.activated": "A module version was activated.",
+    "module.deactivated": "A module was deactivated.",
+    "module.rolled_back": "A module was restored to its version and state from before its last change.",
+    "capability.granted": "A capability was granted. Modules that require it may request effects of these kinds.",
+    "capability.revoked": "A capability was revoked.",
+    "policy.set": "The policy rules for effects were replaced.",
 }
-"""The description of each event kind. It is empty if the name is self-explanatory."""
+REFUSAL_DESCRIPTIONS = {
+    "already_exists": "The agent is already registered, or the object already exists.",
+    "already_settled": "The effect already has a receipt.",
+    "denied": "A rule in a module does not allow the action.",
+    "expired": "The effect has expired, and no longer accepts a receipt.",
+    "hash_mismatch": "A hash does not match the content that it refers to.",
+    "insufficient_resources": "The agent has fewer resources than the modules charge for the action.",
+    "invalid_field": "The payload is not valid for this kind of action.",
+    "invalid_signature": "The receipt of an effect does not have a valid signature of its key.",
+    "invalid_state": "The proposal is not in a state that allows this step.",
+    "mailbox_full": "The recipient's mailbox is full. This occurs only before protocol version 3.",
+    "nonce_used": "The [nonce](wire-format.md#nonces) is already used, or is too old for the agent's key.",
+    "not_found": "The agent, object, message, proposal or effect does not exist.",
+    "rule_failed": "A module that had to allow or deny the action has failed.",
+    "shadow_failed": "The proposal cannot be applied in its current form. Its dry-run report gives the reason.",
+    "stale_base": "Another proposal was applied after this proposal was created.",
+    "state_full": "The action would grow the state beyond its [maximum size](../operations/state-size.md).",
+    "too_large": "A value exceeds its size limit.",
+    "unauthorized": "The signing key does not have permission for this action.",
+    "unsupported": "Neither the kernel nor any module handles this kind of action.",
+    "wrong_world": "The receipt of an effect belongs to another world.",
+}
 # The placeholder that the page shows for each format field of a state key.
 _KEY_PLACEHOLDERS = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
 _MIN_ABBREVIATED_LENGTH = 32
@@ -84,25 +128,34 @@ _MIN_ABBREVIATED_LENGTH = 32
 def sections() -> dict[str, str]:
     """Return the Markdown of each generated section by section name."""
     state_examples, event_examples = _run_scenario()
+    key_rows = [*_key_rows(state, state_examples), *_key_rows(state_records, state_examples)]
     return {
-        "events": "\n".join(_event_lines(event_examples)),
-        "keys": "\n".join([*_key_lines(state, state_examples), *_key_lines(state_records, state_examples)]),
-        "refusals": "\n".join(f"- `{code}`: {why}" for code, why in REFUSALS.items()),
+        "events": table(("Kind", "Description", "Example payload"), _event_rows(event_examples)),
+        "keys": table(("Key", "Fields", "Description"), key_rows),
+        "refusals": table(("Code", "Meaning"), _refusal_rows()),
     }
 
 
-def _event_lines(examples: dict[str, WorldEvent]) -> Iterator[str]:
-    """Yield a Markdown list item for each event kind. Exit if a kind has no description or no example."""
+def _refusal_rows() -> Iterator[tuple[str, str]]:
+    """Yield a table row for each refusal code. Exit unless exactly the kernel's codes have a description."""
+    if mismatched := {*REFUSAL_DESCRIPTIONS} ^ {*REFUSALS}:
+        raise SystemExit(f"hack/wirespec/events.py: missing or obsolete descriptions of {sorted(mismatched)}")
+    for code, meaning in REFUSAL_DESCRIPTIONS.items():
+        yield f"`{code}`", meaning
+
+
+def _event_rows(examples: dict[str, WorldEvent]) -> Iterator[tuple[str, str, str]]:
+    """Yield a table row for each event kind. Exit if a kind has no description or no example."""
     mismatched = {*EVENT_DESCRIPTIONS} ^ {*EVENT_KINDS}
     without_example = {*EVENT_DESCRIPTIONS} - {*examples}
     if differing := mismatched or without_example:
-        raise SystemExit(f"hack/wirespec/events.py: no sentence for, or no example of {sorted(differing)}")
+        raise SystemExit(f"hack/wirespec/events.py: no description or no example of {sorted(differing)}")
     for kind, meaning in EVENT_DESCRIPTIONS.items():
-        yield " ".join(filter(None, [f"- `{kind}`:", meaning, f"`{_format_payload(examples[kind].payload)}`"]))
+        yield f"`{kind}`", meaning, f"`{_format_payload(examples[kind].payload)}`"
 
 
-def _key_lines(module: ModuleType, examples: dict[str, Any]) -> Iterator[str]:
-    """Yield a Markdown list item for each state record class in ``module``, with the fields of an example value.
+def _key_rows(module: ModuleType, examples: dict[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield a table row for each state record class in ``module``, with the fields of an example value.
 
     ``examples`` maps state keys to decoded values. Exit if none of them matches a class's key format.
     """
@@ -113,11 +166,11 @@ def _key_lines(module: ModuleType, examples: dict[str, Any]) -> Iterator[str]:
         patterns = [re.sub(r"\{[^}]*\}", part, kind.KEY) for part in ("[^/]+", ".+")]
         example = next((key for pattern in patterns for key in examples if re.fullmatch(pattern, key)), None)
         if example is None:
-            raise SystemExit(f"hack/wirespec/events.py: nothing is under a key like {kind.KEY}")
+            raise SystemExit(f"hack/wirespec/events.py: the scenario creates no state key of the form {kind.KEY}")
         key = re.sub(r"\{[^}]*\}", lambda match: _KEY_PLACEHOLDERS[match[0]], kind.KEY)
-        summary = str(kind.__doc__).partition("\n")[0].replace("``", "`").rstrip(".")
+        summary = str(kind.__doc__).partition("\n")[0].replace("``", "`")
         fields = ", ".join(f"`{field}`" for field in examples[example]) if isinstance(examples[example], dict) else ""
-        yield f"- `{key}`{fields and f' ({fields})'}: {summary[0].lower()}{summary[1:]}"
+        yield f"`{key}`", fields, summary
 
 
 def _format_payload(value: Any) -> str:

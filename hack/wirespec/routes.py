@@ -26,8 +26,8 @@ from agentworld_node.membership.revocation_sync import CHECKPOINT_LIMIT
 from agentworld_node.network.interface import Limits
 from agentworld_node.sync import block_sync, evidence, peer_discovery
 
-DHT, GOSSIP, HTTP = "Value of a lookup", "gossip", "HTTP"
-ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
+DHT, GOSSIP, HTTP = "Published for discovery", "gossip", "HTTP"
+ROW, BLOB, ACTION = "Stored in SQLite", "Stored as a blob", "Sent inside an action"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -52,7 +52,7 @@ ROUTES: dict[str, tuple[Route, ...]] = {
     "action": (Route(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),),
     "proposal_body": (
         Route(GOSSIP, "`aw.<world>.consensus.proposal`", validator.PROPOSAL_LIMIT),
-        Route(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
+        Route(ROW, "table `signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
     ),
     "block_preview": (Route(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
     "proposal_offer": (Route(GOSSIP, "`aw.<world>.consensus.offer`", MAX_OFFER_BYTES),),
@@ -75,7 +75,7 @@ ROUTES: dict[str, tuple[Route, ...]] = {
         Route(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
         Route(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
         Route(HTTP, "`POST /control/v1/revocations`", MAX_BODY_BYTES),
-        Route(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
+        Route(ROW, "table `statements` of `world.sqlite`", RECORD_LIMIT),
     ),
     "revocations": (Route(HTTP, "`GET /v1/revocations`"),),
     "revocation_checkpoint": (Route(GOSSIP, "`aw.<world>.membership.reconcile`", CHECKPOINT_LIMIT),),
@@ -85,30 +85,30 @@ ROUTES: dict[str, tuple[Route, ...]] = {
     "genesis": (Route(HTTP, "`GET /v1/genesis`"),),
     "state_proof": (Route(HTTP, "`GET /v1/state/{key}?proof=1`, in hexadecimal"),),
     "effect_receipt": (Route(ACTION, "`receipt` in the payload of `effect.settle`", MAX_RECEIPT_BYTES),),
-    "batch": (Route(BLOB, "`action_root` of a block", MAX_BLOB_BYTES),),
-    "events": (Route(BLOB, "`segments` of a block", SEGMENT_LIMIT),),
-    "journal": (Route(BLOB, "`journal_ref` of a block", MAX_BLOB_BYTES),),
-    "receipts": (Route(BLOB, "`receipts_root` of a block", MAX_BLOB_BYTES),),
-    "snapshot_manifest": (Route(BLOB, "`snapshot_ref` of a block", MANIFEST_LIMIT),),
-    "state_chunk": (Route(BLOB, "`chunks` of a snapshot_manifest", CHUNK_LIMIT),),
-    "tree_leaf": (Route(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
-    "tree_inner": (Route(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
+    "batch": (Route(BLOB, "referenced by `action_root` of a block", MAX_BLOB_BYTES),),
+    "events": (Route(BLOB, "referenced by `segments` of a block", SEGMENT_LIMIT),),
+    "journal": (Route(BLOB, "referenced by `journal_ref` of a block", MAX_BLOB_BYTES),),
+    "receipts": (Route(BLOB, "referenced by `receipts_root` of a block", MAX_BLOB_BYTES),),
+    "snapshot_manifest": (Route(BLOB, "referenced by `snapshot_ref` of a block", MANIFEST_LIMIT),),
+    "state_chunk": (Route(BLOB, "referenced by `chunks` of a snapshot_manifest", CHUNK_LIMIT),),
+    "tree_leaf": (Route(BLOB, "referenced by `state_root` or a tree_inner, and sent in proofs", MAX_NODE_BYTES),),
+    "tree_inner": (Route(BLOB, "referenced by `state_root` or a tree_inner, and sent in proofs", MAX_NODE_BYTES),),
     "equivocation": (
         Route(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.MAX_PROOF_BYTES),
         Route(HTTP, "`GET /v1/evidence/{hash}`"),
-        Route(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
+        Route(ROW, "table `statements` of `world.sqlite`", RECORD_LIMIT),
     ),
     "evidence": (Route(HTTP, "`GET /v1/evidence`"),),
     "writer_transfer": (Route(HTTP, "`POST /control/v1/writer`", MAX_BODY_BYTES),),
-    "log_start": (Route(DHT, "where the directories are", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
-    "stored_vote": (Route(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
+    "log_start": (Route(DHT, "under the key `membership`", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
+    "stored_vote": (Route(ROW, "table `signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
 }
 """The routes of each message by wire name. The request-response protocols between nodes are in ``REQUESTS``."""
 
 
 # Descriptions of the request and response bodies that are not messages of the schema.
-DIGEST, NOTHING, DRAFT, TIME = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
-GENESIS_HASH = "the genesis hash of the sender"
+DIGEST, NOTHING, DRAFT, TIME = "Digest of the requester's set", "Empty", "Draft of the genesis", "Current time"
+GENESIS_HASH = "Genesis hash of the sender"
 RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
 
 REQUESTS = {
@@ -135,19 +135,19 @@ REQUESTS = {
 """The request and response body of each protocol between nodes: a message name, or one of ``RAW_BODIES``."""
 
 SIGNERS = {
-    "action": "the actor, with `public_key`; the first `agent.register` binds it to `actor_id`",
+    "action": "the actor, with `public_key`; the first `agent.register` binds this key to `actor_id`",
     "batch": "`proposer_id`",
     "block": "`proposer_id`",
     "proposal": "`proposer_id`",
     "vote": "`validator_id`",
     "effect_receipt": "`public_key`, which the capability or governance names",
     "head": "`announcer_id`; the certificate proves the head, so receivers need not check this signature",
-    "directory": "governance: the threshold of the epoch before, and of its own when the governance changes",
-    "revocation": "governance: the threshold of the newest epoch; each key at most once, in order of key ids",
+    "directory": "governance, with the threshold of the previous epoch, and also its own if governance changes",
+    "revocation": "governance, with the threshold of the newest epoch; each key signs at most once, in key ID order",
     "revocation_checkpoint": "`node_id`, with a key of the newest epoch",
-    "alerts_command": "whoever has a key of `node_id` in the newest epoch",
-    "genesis": "governance: the threshold of the directory inside",
-    "writer_transfer": "governance: the threshold of the directory in force",
+    "alerts_command": "a key that the newest epoch lists for `node_id`",
+    "genesis": "governance, with the threshold of the directory that it contains",
+    "writer_transfer": "governance, with the threshold of the active directory",
 }
 """The signer of each signed message.
 

@@ -89,7 +89,7 @@ class FieldType:
                 for constraint in self.constraints
             )
         if self.appended:
-            kind += f"; absent for {json.dumps(self.default)}"
+            kind += f"; omitted if {json.dumps(self.default)}"
         return f"{kind}, or null" if self.optional else kind
 
 
