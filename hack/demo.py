@@ -49,7 +49,8 @@ def main() -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         print(
-            "demo: it runs already, in another terminal, which says its address; Ctrl-C there ends it", file=sys.stderr
+            "demo: already running in another terminal, which shows its URL; press Ctrl-C there to stop it",
+            file=sys.stderr,
         )
         return 1
     in_background = False
@@ -66,8 +67,8 @@ def main() -> int:
         # Unlock explicitly, because the forked watcher inherits the descriptor and would keep the lock.
         fcntl.flock(lock, fcntl.LOCK_UN)
     if not in_background:
-        print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {demo_dir}.")
-        print("To run a town of your own and change its rules, follow docs/getting-started/town-tutorial.md.")
+        print(f"\nThe town has stopped. Run `make demo` to resume it. To start over, delete {demo_dir}.")
+        print("To run your own town and change its rules, follow docs/getting-started/town-tutorial.md.")
     return 0
 
 
@@ -80,7 +81,7 @@ def run_town(demo_dir: Path) -> bool:
         run("agentworld", "down")
     if not Path("world.yaml").exists():
         run("agentworld", "init", "town")
-    print_heading("A town starts on this machine")
+    print_heading("Starting a town on this machine")
     started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
     gateway = os.environ["AGENTWORLD_GATEWAY"] = json.loads(started)["gateway"]
     # Deploy the rules before the agents start, because the agents' actions depend on them.
@@ -94,22 +95,20 @@ def run_town(demo_dir: Path) -> bool:
     try:
         asyncio.run(wait_for_keys(gateway, "row/town/people/", 1, agents))
         print_heading(
-            "Forty people live in it. See them in your browser:",
+            "The town is running with 40 agents. Open the web UI:",
             f"\n    {gateway}\n",
-            "  `Join` makes you one of them, and the slider goes back in time.",
+            "  Click Join to play as an agent, or drag the slider to go back in time.",
         )
         if sys.stdin.isatty() and sys.stdout.isatty():
-            print(
-                f"  Its laws are in {demo_dir / RULES[0]}: each save is in force a moment later. Ctrl-C ends the town."
-            )
+            print(f"  The rules are in {demo_dir / RULES[0]} and reload when you save. Press Ctrl-C to stop.")
             rules = subprocess.Popen(echo_command("agentworld", "dev", *RULES, "--quiet"))
             try:
                 while rules.poll() is None:
                     if agents.poll() is not None:
-                        raise DemoFailed(f"the people have stopped: {last_line('folk.log')}")
+                        raise DemoFailed(f"the agents have stopped: {last_line('folk.log')}")
                     time.sleep(0.2)
                 if rules.returncode:
-                    raise DemoFailed(f"`agentworld dev` has ended with exit code {rules.returncode}")
+                    raise DemoFailed(f"`agentworld dev` exited with code {rules.returncode}")
             finally:
                 stop(rules)  # Terminate instead of killing, so that it can restore the terminal.
         else:
@@ -118,7 +117,8 @@ def run_town(demo_dir: Path) -> bool:
                 [str(Path(sys.executable).with_name("agentworld")), "down", "--data", f"{demo_dir}/world"]
             )
             print_heading(
-                "There is no terminal, so the town lives on in the background. This ends it:", f"\n    {down}\n"
+                "No terminal is attached, so the town keeps running in the background. To stop it, run:",
+                f"\n    {down}\n",
             )
             print(f"demo: ok height={report['height']} state_root={report['state_root']}", flush=True)
             stop_with_world(demo_dir / "world", agents)
@@ -138,9 +138,9 @@ async def wait_for_keys(gateway: str, prefix: str, count: int, process: subproce
     async with GatewayClient(gateway, patience=60.0) as client:
         while len(await client.state_entries(prefix, most=count)) < count:
             if process.poll() is not None:
-                raise DemoFailed(f"the last command has ended with exit code {process.returncode}")
+                raise DemoFailed(f"the last command exited with code {process.returncode}")
             if time.monotonic() > deadline:
-                raise DemoFailed(f"after {START_SECONDS:.0f} s the world has nothing under {prefix}")
+                raise DemoFailed(f"timed out after {START_SECONDS:.0f} s waiting for state keys under {prefix}")
             await asyncio.sleep(0.3)
 
 

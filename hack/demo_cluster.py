@@ -59,7 +59,7 @@ class Cluster:
             if not all(names.values()):
                 raise DemoFailed("CLUSTER=current needs NODE_IMAGE and OPERATOR_IMAGE that the cluster can pull")
             return names
-        print_heading("A cluster, and the images of node and operator in it")
+        print_heading("Starting a cluster and loading the node and operator images")
         run_command([TOOL, "up"])
         run_command([TOOL, "image", *LOCAL_IMAGES])
         run_command([TOOL, "load", *LOCAL_IMAGES.values()])
@@ -77,7 +77,7 @@ class Cluster:
 
     def install(self, images: dict[str, str]) -> None:
         """Install or upgrade the chart, and create the demo's namespace with the restricted Pod Security level."""
-        print_heading("The operator, with helm")
+        print_heading("Installing the operator with Helm")
         settings: list[str] = []
         for target, prefix in (("operator", "image"), ("node", "node.image")):
             repository, _, tag = images[target].rpartition(":")
@@ -112,7 +112,7 @@ class Cluster:
             if time.monotonic() - started > seconds:
                 self.kubectl("get", "aw,awv,awk,pods")
                 self.kubectl("describe", "aw", WORLD)
-                raise DemoFailed(f"after {seconds:.0f} s still waiting for: {description}")
+                raise DemoFailed(f"timed out after {seconds:.0f} s waiting for: {description}")
             time.sleep(0.5)
         elapsed = time.monotonic() - started
         print(f"  {description}: {elapsed:.1f} s", flush=True)
@@ -132,7 +132,7 @@ class Cluster:
             line = process.stdout.readline() if process.stdout is not None else ""
             match = re.search(r"127\.0\.0\.1:(\d+)", line)
             if match is None:
-                raise DemoFailed(f"port-forward said: {line.strip() or 'nothing'}")
+                raise DemoFailed(f"kubectl port-forward failed: {line.strip() or 'no output'}")
             yield f"http://127.0.0.1:{match.group(1)}"
         finally:
             process.terminate()
@@ -148,9 +148,9 @@ def main() -> int:
             root = act_and_verify(cluster, url)
             epoch = rotate(cluster)
             revoke(cluster)
-            print_heading("Blocks go on, and everything since genesis still verifies")
+            print_heading("Checking that the world still commits blocks and passes verification")
             root = act_and_verify(cluster, url)
-        print_heading("What happened, as the cluster tells it")
+        print_heading("Listing the operator's events and the resources")
         cluster.kubectl("get", "events", "--field-selector", "reportingComponent=agentworld-operator")
         cluster.kubectl("get", "aw,awv,awk")
         height = cluster.world()["head"]["height"]
@@ -160,9 +160,9 @@ def main() -> int:
     tool = "" if cluster.current else "hack/cluster/cluster "
     print(f"\nTry next: {tool}kubectl -n {NAMESPACE} scale aw/{WORLD} --replicas=5")
     print(f"          {tool}kubectl -n {NAMESPACE} describe aw {WORLD}")
-    print(f"          {tool}kubectl delete namespace {NAMESPACE}        (the world with its keys and its data)")
+    print(f"          {tool}kubectl delete namespace {NAMESPACE}        (deletes the world, its keys and its data)")
     if not cluster.current:
-        print("          hack/cluster/cluster down --purge        (stops the cluster and leaves nothing behind)")
+        print("          hack/cluster/cluster down --purge        (stops the cluster and deletes its files)")
     print(f"demo-cluster: ok height={height} epoch={epoch} state_root={root}")
     return 0
 
@@ -170,7 +170,7 @@ def main() -> int:
 @contextmanager
 def create_world(cluster: Cluster) -> Iterator[str]:
     """Apply the example World, wait until it is Ready, and yield the URL of its gateway."""
-    print_heading("A world of four validators")
+    print_heading("Creating a World with four validators")
     manifest = ROOT / "examples/kubernetes/world.yaml"
     print(manifest.read_text(), end="")
     cluster.kubectl("apply", "-f", str(manifest))
@@ -182,10 +182,10 @@ def create_world(cluster: Cluster) -> Iterator[str]:
 
 def act_and_verify(cluster: Cluster, url: str) -> str:
     """Submit signed actions, verify the world by replaying it from genesis, and return the verified state root."""
-    print_heading(f"{ACTIONS} signed actions of {AGENTS} agents")
+    print_heading(f"Submitting {ACTIONS} signed actions from {AGENTS} agents")
     elapsed = asyncio.run(act(url))
     print(f"  committed, each exactly once, in {elapsed:.1f} s", flush=True)
-    print_heading("Verification from outside: every hash, signature, certificate and state root from genesis on")
+    print_heading("Verifying every hash, signature, certificate and state root since genesis")
     command = [sys.executable, "-m", "agentworld_node", "verify", "--replay", "--gateway", url, "--output", "json"]
     report = json.loads(run_command(command, display=f"agentworld verify --replay --gateway {url} --output json"))
     cluster.wait("status shows the verified head", lambda: head_of(cluster).get("stateRoot") == report["state_root"])
@@ -217,7 +217,7 @@ def rotate(cluster: Cluster) -> int:
 
     Raise DemoFailed if the rotation restarts a pod.
     """
-    print_heading("A new generation of a validator's key: the only thing to edit is a number")
+    print_heading("Rotating a validator's key by incrementing spec.generation")
     key = cluster.get("awk", KEY)
     restarts = pod_restart_counts(cluster)
     epoch = int(cluster.world()["directory"]["epoch"])
@@ -225,9 +225,9 @@ def rotate(cluster: Cluster) -> int:
     cluster.kubectl("patch", "awk", KEY, "--type=merge", "-p", json.dumps({"spec": {"generation": generation}}))
     old_key_id = key["status"]["activeKeyId"]
     cluster.wait(
-        "a new key signs", lambda: cluster.get("awk", KEY)["status"].get("activeKeyId") not in (old_key_id, None)
+        "the new key is active", lambda: cluster.get("awk", KEY)["status"].get("activeKeyId") not in (old_key_id, None)
     )
-    cluster.wait("the directory epoch moved on", lambda: int(cluster.world()["directory"]["epoch"]) > epoch)
+    cluster.wait("the directory epoch has increased", lambda: int(cluster.world()["directory"]["epoch"]) > epoch)
     if pod_restart_counts(cluster) != restarts:
         raise DemoFailed("a pod was restarted by the rotation")
     cluster.kubectl("get", "awk")
@@ -236,7 +236,7 @@ def rotate(cluster: Cluster) -> int:
 
 def revoke(cluster: Cluster) -> None:
     """Revoke the validator's oldest inactive key that is still trusted, and wait until all nodes confirm it."""
-    print_heading("Revocation of the old key, which cannot be taken back")
+    print_heading("Revoking the old key (this cannot be undone)")
     key = cluster.get("awk", KEY)
     active = key["status"]["activeKeyId"]
     revoked = key["spec"].get("revoked", [])
@@ -251,7 +251,7 @@ def revoke(cluster: Cluster) -> None:
         rows = {row["keyId"]: row for row in cluster.world().get("revocations", [])}
         return candidates[0] in rows and not rows[candidates[0]].get("pendingNodes")
 
-    cluster.wait("every node has confirmed it", confirmed)
+    cluster.wait("every node has confirmed the revocation", confirmed)
 
 
 def head_of(cluster: Cluster) -> dict[str, Any]:
