@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -94,7 +95,7 @@ def transfer_lease(storm: RunningWorld, target: str) -> None:
     def writes() -> bool:
         if "transfer-to" in world_annotations(storm):
             return False
-        if writer_is(storm, target) and f"{target} writes" in events(storm, "WriterTransferred"):
+        if writer_is(storm, target) and re.search(rf"to {target} |{target} is ", events(storm, "WriterTransferred")):
             return True
         storm.transfer(target)
         return False
@@ -145,8 +146,8 @@ def test_sequencer_is_transferred_by_annotation_and_by_draining_its_node(
             transfer_lease(storm, others(storm, "edge")[0])
         transfer_lease(storm, "edge")
         storm.transfer("nobody")
-        refusal = "no Validator of this World is called nobody"
-        storm.wait("a refusal", lambda: refusal in events(storm, "TransferRefused"))
+        refusal = re.compile(r"no Validator .*nobody")
+        storm.wait("a refusal", lambda: bool(refusal.search(events(storm, "TransferRefused"))))
         storm.wait("the annotation goes", lambda: "transfer-to" not in world_annotations(storm))
         term = storm.writer()[1]
         rest = others(storm, "edge")
@@ -187,7 +188,7 @@ def test_rollout_keeps_a_validator_on_a_cordoned_node_until_it_is_uncordoned(sto
     with checked_traffic(storm) as traffic:
         namespace.cluster.kubectl("cordon", "node2")
         namespace.kubectl("annotate", "--overwrite", "aw", "storm", "agentworld.dev/restarted-at=cordoned")
-        storm.wait("it says who stays", lambda: "edge goes on as it is" in progress().get("message", ""))
+        storm.wait("it says who stays", lambda: "edge is not replaced," in progress().get("message", ""))
         wait_for_commit(storm, traffic)
         assert storm.pod_identities()["edge"] == before["edge"]
         namespace.cluster.kubectl("uncordon", "node2")

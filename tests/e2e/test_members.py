@@ -137,7 +137,7 @@ def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(
 
     namespace.kubectl("scale", "aw/long", "--replicas=5")
     took = long.wait("the fifth votes", has_voted)
-    first = re.search(r"the ledger begins at height (\d+), with a snapshot", namespace.kubectl("logs", "long-4"))
+    first = re.search(r"ledger .*snapshot at height (\d+)", namespace.kubectl("logs", "long-4"))
     assert first is not None, "it has executed the world from block 1 on"
     assert int(first.group(1)) > BLOCKS - NEW_WORLD.snapshot_interval
     long.wait("one root", lambda: len({asyncio.run(root_at(url)) for url in long.urls().values()}) == 1)

@@ -65,13 +65,13 @@ def test_world_reports_a_missing_or_invalid_module_and_starts_once_it_is_fixed(n
     def initialized_message() -> str:
         return str(namespace.condition("aw", "late", "Initialized").get("message"))
 
-    running.wait("the missing ConfigMap is named", lambda: "there is no such ConfigMap" in initialized_message())
+    running.wait("the missing ConfigMap is named", lambda: "does not exist" in initialized_message())
     assert "spec.genesis.modules[0].artifact.configMapKeyRef.name" in initialized_message()
     assert namespace.condition("aw", "late", "Ready")["reason"] == "InvalidGenesis"
     assert namespace.find("pods") == []
 
     namespace.kubectl("create", "configmap", "counter", "--from-literal=counter.wasm=text")
-    running.wait("the wrong one is judged", lambda: "has no manifest beside it" in initialized_message())
+    running.wait("the wrong one is judged", lambda: "no module manifest" in initialized_message())
     namespace.kubectl("delete", "configmap", "counter")
     create_counter_configmap(namespace)
     running.wait_ready()

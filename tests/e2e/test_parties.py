@@ -88,7 +88,7 @@ class SharedWorld:
         async def meet() -> None:
             cards = await asyncio.gather(*(one.does("card", one.name, "--address", one.address) for one in founders))
             texts = [self.own.status["card"], *(card["card"] for card in cards)]
-            founding = await ada.start("found", "shared", *texts, "--detach")
+            founding = await ada.start("bootstrap", "shared", *texts, "--detach")
             while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
                 assert not founding.stderr.at_eof(), "no invitation was printed"
             await asyncio.gather(ada.ended(founding), *(host.does("join", line[2], "--detach") for host in others))
@@ -121,7 +121,7 @@ class SharedWorld:
         file = self.does(first, "governance", "prepare", *words)["file"]
         self.does(first, "governance", "sign", file)
         self.does(first, "governance", "submit", file)
-        pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: kubectl ([^;]*)")
+        pattern = re.compile(rf"\({reason}\) is waiting for signatures(?:(?!waiting for).)*? Next: kubectl ([^;]*)")
         matches = []
 
         def has_command() -> bool:
@@ -221,8 +221,10 @@ def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(sha
     before = shared.own.pod_identities()[pod]
     namespace.patch("aw", NAME, {"image": {"tag": "second"}})
     with Traffic(shared.own.gateway_url()) as traffic:
-        waits = f"the quorum needs {pod} while others are away: cy-0"
-        shared.own.wait(waits, lambda: waits in namespace.condition("aw", NAME, "Progressing")["message"])
+        waits = rf"quorum needs {pod} [^:]*: cy-0"
+        shared.own.wait(
+            waits, lambda: bool(re.search(waits, namespace.condition("aw", NAME, "Progressing")["message"]))
+        )
         assert shared.own.pod_identities()[pod] == before
         shared.does(cy, "up", "--detach")
         shared.await_roll()

@@ -85,7 +85,7 @@ def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Clu
         harbor.apply(SECRET, manifest(bucket_spec(host, prefix="second"), recipient, restore=restore))
         running.wait(
             "it says what is missing",
-            lambda: "no Secret key" in harbor.condition("aw", "harbor", "Ready").get("message", ""),
+            lambda: "Secret key does not exist" in harbor.condition("aw", "harbor", "Ready").get("message", ""),
         )
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}}
         harbor.apply({**secret, "stringData": {"key.txt": str(identity)}})

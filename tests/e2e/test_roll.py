@@ -110,7 +110,7 @@ def test_bad_image_does_not_replace_the_only_validator_when_the_pod_quota_is_ful
         return text in namespace.condition("aw", "pond", "Progressing").get("message", "")
 
     namespace.patch("aw", "pond", {"image": {"tag": "no-such-tag"}})
-    pond.wait("it says what it waits for", lambda: progress_mentions("room for one pod more than the World has"))
+    pond.wait("it says what it waits for", lambda: progress_mentions("one additional pod"))
     namespace.kubectl("delete", "resourcequota", "full")
     pond.wait("it says which image is missing", lambda: "no-such-tag" in str(pond.status["conditions"]))
     assert pond.pod_identities() == before

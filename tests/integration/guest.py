@@ -55,7 +55,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         await until(lambda: seen.run("document.readyState === 'complete'"), "the warning takes clicks")
         await seen.click("#details-button")
         await seen.click("#proceed-link")
-        await seen.shows("body", "This world is open only by a link of its host")
+        await seen.shows("body", "invitation link")
 
         await seen.open(links["play"])
         await seen.shows("#world", "aurora")
@@ -69,7 +69,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         await seen.press("ArrowRight")
         await seen.put("#details [name=to]", "ada")
         await seen.put("#details [name=body]", "hello from afar")
-        await seen.click("#details button", "Sign and send")
+        await seen.click("#details button", "Sign and submit")
         await seen.shows("#events li", "wrote to ada: hello from afar")
         assert not seen.problems
 
@@ -78,7 +78,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         assert await seen.run("document.querySelector('#act').hidden")
         await seen.click("#events button", "hello from afar")
         await seen.shows("#details .command", "--gateway LINK")
-        await seen.shows("#details", "Replace LINK with the link that you received")
+        await seen.shows("#details", "Replace LINK")
 
 
 def main(folder: Path) -> None:

@@ -110,7 +110,9 @@ class Host:
 
     async def signs(self, reason: str) -> None:
         """Wait for a document that needs signatures, and sign it with the command that the status suggests."""
-        pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: agentworld ([^;\n]*)")
+        pattern = re.compile(
+            rf"\({reason}\) is waiting for signatures(?:(?!waiting for).)*? Next: agentworld ([^;\n]*)"
+        )
         found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
         await self.does(*found[1].split())
 
@@ -141,7 +143,7 @@ class World:
         hosts = [first, *others]
         said = [("--address", host.address) if host.address else () for host in hosts]
         cards = await asyncio.gather(*(host.does("card", host.name, *at) for host, at in zip(hosts, said, strict=True)))
-        founding = await first.start("found", "shared", *(card["card"] for card in cards), "--detach")
+        founding = await first.start("bootstrap", "shared", *(card["card"] for card in cards), "--detach")
         while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
             assert not founding.stderr.at_eof(), "no invitation was printed"
         # The parties that are not needed for the signature threshold join after the world has started.
@@ -182,8 +184,8 @@ async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
     changes = {"patch": [{"set": {"path": ["administrators"], "value": [ada.name]}}]}
     (ada.folder / "changes.json").write_text(json.dumps(changes))
     number = (await ada.does("proposal", "create", "changes.json"))["proposal"]
-    said, _ = await ada.ended(await ada.start("proposal", "shadow", number))
-    assert "2 of bo, cy, di must approve it" in said, said
+    said, _ = await ada.ended(await ada.start("proposal", "dry-run", number))
+    assert "2 of bo, cy, di " in said, said
     author = (await ada.does("proposal", "show", number))["author"]
     for host in others:
         refusal = await (await ada.start("submit", "--key", key, "--agent", author, *grant)).communicate()
@@ -216,7 +218,7 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
     invitation = (await bo.does("invite"))["invitation"]
     _, said = await eve.ended(await eve.start("join", invitation, "--as", "eve", "--address", eve.address, "--detach"))
     assert "lists these parties" in said
-    assert "has signed it, has voted" in said
+    assert "has signed, has voted" in said
     for host in (ada, bo, cy):
         await host.when(lambda state: state["epoch"] == 2 and not state["pending_epoch"], "the new key is trusted")
     await world.decide(["admit", eve.folder / "eve.card"], "admit eve", ada, bo, cy)

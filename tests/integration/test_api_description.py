@@ -51,14 +51,14 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
             await seen.put("#kind", kind)
             for name, value in fields.items():
                 await seen.put({"json": "textarea", "other": "#other-kind"}.get(name, f"[name={name}]"), value)
-            await seen.click("#details button", "Sign and send")
+            await seen.click("#details button", "Sign and submit")
             await seen.shows("#details [role=status]", says)
 
         await seen.open(f"{gateway}/")
-        await seen.shows("#details", "The first action makes the first block")
+        await seen.shows("#details", "first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")
-        await seen.shows("#details button", "Sign and send")
+        await seen.shows("#details button", "Sign and submit")
         offered = "`${kind.options[0].value} ${kind.value}`"
         assert await seen.run(offered) == "harbour.fish message.send", "nobody has shown yet what a newcomer can do"
         await seen.put("#kind", "harbour.fish")
@@ -67,12 +67,12 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
         await seen.put("[name=nets]", "11")
         assert await seen.run("document.querySelector('[name=nets]').validity.rangeOverflow")
         await sent("harbour.sail", "name must be text of 0 to 4 characters", name="Berta")
-        await sent("harbour.sail", "crew is no JSON", crew="[ada]")
-        await sent("harbour.fish", "Taken, in block 2. harbour answers 3.", nets="3")
+        await sent("harbour.sail", "crew is not valid JSON", crew="[ada]")
+        await sent("harbour.fish", "in block 2. harbour returned 3.", nets="3")
         await sent("harbour.sail", "in block 3")
         await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth="-9", more="7")
         await sent("harbour.look", "in block 5", json='{"far": 1}')
-        await sent("", "harbour answers pier.walk", other="pier.walk ")
+        await sent("", "harbour returned pier.walk", other="pier.walk ")
         await sent("agent.move", "in block 7", to="8")
         await seen.shows("#agents li", "8, 4")
         key = tmp_path / "world/keys/aurora-governance/g1.pem"
@@ -80,7 +80,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
         await seen.put("#kind", "harbour.sail")
         await seen.put("[name=name]", "Ber")
         await seen.run("document.querySelector('[name=name]').focus()")
-        steps = (("shadow", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
+        steps = (("dry-run", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
             await asyncio.to_thread(run, *AGENTWORLD, *words, "--key", str(key), "-g", gateway)
         has_it = "document.querySelector('#kind').textContent.includes('purse.pay')"

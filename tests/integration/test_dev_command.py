@@ -83,7 +83,7 @@ async def test_parameter_override_applies_to_every_save(tmp_path: Path, monkeypa
         inn.write_text(rules.replace("fee=FEE", "fee=FEE + 1"), encoding="utf-8")
         await dev.says('inn.asks {"fee": 21}')
         inn.write_text(rules.replace("FEE", "PRICE"), encoding="utf-8")
-        await dev.says("FEE: is no parameter of inn.py")
+        await dev.says("FEE: is not a parameter of inn.py")
     assert "--set=FEE=20" in dev.text(), "the command that goes on has it"
 
 
@@ -97,7 +97,7 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
     lake.write_text(LAKE, encoding="utf-8")
     async with session(lake, tmp_path / "first") as dev:
         await dev.says("try it: ")
-        assert "lake 1.0.0 is in force" in dev.text()
+        assert "lake 1.0.0 is active" in dev.text()
         tried = shlex.split(dev.text().partition("try it: agentworld ")[2].splitlines()[0])
         assert tried[:3] == ["submit", "lake.fish", '{"fish": 1}']
         submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
@@ -106,17 +106,17 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
         await dev.says('lake.caught {"fish": 3')
 
         lake.write_text(LAKE.replace("if not 1 <=", "if not 50 <="), encoding="utf-8")
-        await dev.says("lake 1.0.1 is in force")
+        await dev.says("lake 1.0.1 is active")
         refused = await run_cli(*submit)
         assert (refused.returncode, "there are 97 fish" in refused.stdout) == (1, True), refused.stdout + refused.stderr
         await dev.says("was refused: lake refuses it: there are 97 fish")
 
         lake.write_text(LAKE.replace("if not", "if nut"), encoding="utf-8")
-        await dev.says("lake 1.0.1 stays in force")
+        await dev.says("lake 1.0.1 stays active")
         line = LAKE[: LAKE.index("if not")].count("\n") + 1
         assert f'lake.py", line {line}' in dev.text()
         lake.write_text(LAKE, encoding="utf-8")
-        await dev.says("lake 1.0.2 is in force")
+        await dev.says("lake 1.0.2 is active")
         (folder,) = (tmp_path / "share/agentworld/.dev").iterdir()
         nodes = [
             int(pid) for path in folder.glob("nodes/*/pid") for pid in re.findall(r'"pid": (\d+)', path.read_text())
@@ -126,8 +126,8 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
     assert not any(map(start_time, nodes)), "its world has ended with it"
 
     async with session(lake, tmp_path / "second") as dev:
-        await dev.says("lake goes on with the state that it has")
-        assert "lake 1.0.2 is in force" in dev.text()
+        await dev.says("lake keeps its current state")
+        assert "lake 1.0.2 is active" in dev.text()
 
 
 async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,6 +140,6 @@ async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypat
     monkeypatch.setenv("AGENTWORLD_SHARE_AT", "127.0.0.1")
     async with session(inn, tmp_path / "out", "--quiet", "--share") as dev:
         await dev.says("ZeroDivisionError")
-    assert "inn 1.0.0 is in force" in dev.text()
+    assert "inn 1.0.0 is active" in dev.text()
     assert 'inn.asks {"fee"' not in dev.text()
     assert "inn.py --quiet --share" in dev.text(), "the command that goes on has both"

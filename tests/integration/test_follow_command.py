@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -38,8 +39,8 @@ async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path:
                 await client.submit(moves(actors, 1), wait=True)
         says = (await follower.stderr.read()).decode()
         assert (await follower.wait(), found) == (0, list(range(1, BLOCKS + 1)))
-        assert f"gateway {urls[0]} is gone; went on at {urls[1]} from height" in says, says
-        assert f"gateway {urls[1]} is gone; went on at {urls[0]} from height" in says, says
+        assert re.search(rf"{urls[0]}\b.* to {urls[1]}\b.* height \d", says), says
+        assert re.search(rf"{urls[1]}\b.* to {urls[0]}\b.* height \d", says), says
 
         async def is_well() -> bool:
             return (await run_cli("network", "doctor", "--gateway", urls[0])).returncode == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -80,5 +81,5 @@ async def test_world_with_a_missing_module_does_not_start(tmp_path: Path) -> Non
     result = await run_cli(*words)
     assert result.returncode == 1
     for name in ("counter", "market"):
-        assert f"(got '{name}'); make it: kubectl create configmap {name} --from-file" in result.stderr
+        assert re.search(rf"'{name}'.*kubectl create configmap {name} --from-file", result.stderr)
     assert not list((tmp_path / "world").glob("genesis.cbor"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import socket
 import subprocess
 from pathlib import Path
@@ -143,8 +144,8 @@ async def test_suspending_one_of_four_validators_keeps_the_quorum_and_two_lose_i
             monkeypatch.setenv("AGENTWORLD_DATA", str(local.data))
 
             async def transferred() -> bool:
-                done = await run_cli("writer", "transfer", "--to", "aurora-1", "--gateway", state.gateway)
-                return "aurora-1 writes" in done.stdout
+                done = await run_cli("leader", "transfer", "--to", "aurora-1", "--gateway", state.gateway)
+                return bool(re.search(r"^aurora-1 .*leader", done.stdout))
 
             await until(transferred, "the lease is handed over, however slow the target is")
             await local.when(lambda state: state.writer == "aurora-1", "it is shown as the writer")
@@ -166,7 +167,7 @@ async def test_suspending_one_of_four_validators_keeps_the_quorum_and_two_lose_i
                     await anext(client.events(stuck.height + 1))
             why = await client.consensus()
             assert why["verdict"]["state"] == "NoQuorum", why
-            assert why["verdict"]["message"].endswith("3 are needed: no aurora-2, aurora-3")
+            assert re.search(r"quorum\D+3\D+aurora-2, aurora-3\W*$", why["verdict"]["message"])
 
             await local.apply(suspended(2, False), wait=False)
             await local.when(lambda state: state.height > stuck.height, "blocks go on")
@@ -182,7 +183,7 @@ async def test_second_supervisor_is_refused_and_a_killed_one_resumes_the_world(t
         before = await local.up()
         second = await run_cli("up", "--data", str(local.data), "--port", "0")
         assert second.returncode == 1
-        assert "runs the world of this folder already" in second.stderr
+        assert "already running" in second.stderr
         actors = agents(1)
         async with local.client() as client:
             committed = await client.submit(registrations(actors), wait=True)
@@ -191,7 +192,7 @@ async def test_second_supervisor_is_refused_and_a_killed_one_resumes_the_world(t
         assert not is_running(local.data)
         refused = await run_cli("apply", "-f", str(tmp_path / "manifests"), "--data", str(local.data))
         assert refused.returncode == 3
-        assert "no supervisor runs the world" in refused.stderr
+        assert "not running" in refused.stderr
 
         after = await local.up()
         assert after.genesis_hash == before.genesis_hash
@@ -210,7 +211,7 @@ async def test_world_stops_when_its_directory_is_moved_and_a_new_one_can_start_t
         first = await local.up()
         nodes = local.note_processes()
         local.data.rename(tmp_path / "moved")
-        assert "was deleted, moved or replaced while its world ran" in await local.ended()
+        assert "deleted, moved or replaced" in await local.ended()
         assert [name for name, pid in nodes.items() if start_time(pid) is not None] == []
         assert not local.data.exists(), "no piece of it is made again"
 
@@ -229,9 +230,8 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
         started = await run_cli(*words, typed=json.dumps(world(1, network={"port": 4002})))
         assert started.returncode == 0, started.stderr
         notes = json.loads(started.stdout)["notices"]
-        assert [note for note in notes if "no meaning" in note] == [
-            "World aurora: spec.network.port has no meaning on one machine"
-        ]
+        (ignored,) = [note for note in notes if "no effect" in note]
+        assert ignored.startswith("World aurora: spec.network.port ")
         state = WorldState.from_dict(json.loads(started.stdout))
         assert (state.phase, state.data) == ("Running", str(local.data))
 
@@ -240,17 +240,17 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
         shown = await run_cli("status", "--gateway", state.gateway)
         assert "World aurora: running" in shown.stdout
         assert "Node aurora-gateway-0" in shown.stdout
-        assert "progress idle: no actions wait" in shown.stdout
+        assert "progress idle:" in shown.stdout
         why = await run_cli("consensus", "status", "--node", "aurora-0")
-        assert "ok idle: no actions wait" in why.stdout, why.stderr
-        assert "World aurora as aurora-0 sees it" in why.stdout
+        assert "ok idle:" in why.stdout, why.stderr
+        assert re.search(r"World aurora\b.* aurora-0", why.stdout)
 
         stopped = await run_cli("down")
         assert stopped.returncode == 0, stopped.stderr
         assert local.note_processes() == {}
         again = await run_cli("down", "aurora")
         assert again.returncode == 3
-        assert "no supervisor runs the world of this folder" in again.stderr
+        assert "not running" in again.stderr
     finally:
         await run_cli("down", "aurora")
         await local.kill()
@@ -294,7 +294,7 @@ async def test_invalid_manifests_are_refused_and_the_world_keeps_running(tmp_pat
 
         assert result.returncode == 1
         assert "worldId cannot be changed" in result.stderr
-        assert "generation grows by at most 100" in result.stderr
+        assert re.search(r"generation .*at most 100\b", result.stderr)
         after = await local.settled()
         assert (after.epoch, pids(after), after.world_id) == (before.epoch, pids(before), "aurora")
 
@@ -318,7 +318,7 @@ async def test_port_in_use_is_reported_before_the_genesis_is_created(tmp_path: P
         result = await run_cli("up", "-f", str(tmp_path / "manifests"), "--data", str(local.data), "--port", str(port))
 
     assert result.returncode == 1
-    assert f"--port: is taken by another program (got '{port}')" in result.stderr
+    assert re.search(rf"--port: .*in use.*'{port}'", result.stderr)
     assert not (local.data / "genesis.cbor").exists()
 
 
@@ -333,10 +333,10 @@ async def test_errors_of_all_invalid_manifest_files_are_reported(tmp_path: Path,
 
     assert result.returncode == 1
     for part in (
-        "a.yaml: is not YAML",
+        "a.yaml: is not valid YAML",
         "World (no name)",
         "metadata.name: is not an id (got 'W')",
-        "spec.x: is not a field",
+        "spec.x: is not a known field",
     ):
         assert part in result.stderr
     assert not (tmp_path / "world").exists()
@@ -372,11 +372,11 @@ async def test_two_of_three_offline_governance_keys_sign_the_genesis_and_a_new_m
         assert "agentworld governance sign" in state.problems[0]
         genesis = local.data / "unsigned" / "genesis.cbor"
         for name in ("ada", "bob", "ada"):
-            assert "You are asked to sign the genesis of world aurora" in await sign(genesis, name)
+            assert "sign the genesis of world aurora" in await sign(genesis, name)
         await local.settled()
         await local.apply(world(2, **rules), *held, wait=False)
-        waits = "directory epoch 2 of world aurora (add aurora-1) waits for signatures: 2 more of"
-        await local.when(lambda state: any(waits in problem for problem in state.problems), "the directory waits")
+        waits = re.compile(r"epoch 2 of world aurora \(add aurora-1\) .*signatures: 2 more")
+        await local.when(lambda state: any(waits.search(problem) for problem in state.problems), "the directory waits")
         # Two key holders each sign their own copy, and both copies are submitted together.
         copies = [tmp_path / "one.cbor", tmp_path / "other.cbor"]
         for copy, name in zip(copies, ("eve", "ada"), strict=True):

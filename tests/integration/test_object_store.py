@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import re
 import shutil
 from pathlib import Path
 
@@ -52,7 +53,7 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_
         async with local.client() as client:
             (receipt,) = await client.submit(moves(actors, 1), wait=True)
         state = await local.when(lambda state: bool(state.storage.bucket_problem), "the missing server is noticed")
-        assert "cannot be reached; correct endpoint" in state.storage.bucket_problem
+        assert re.search("unreachable.*endpoint", state.storage.bucket_problem)
         assert state.storage.holders == 1
         with serving(tmp_path, port):
             await local.when(lambda state: state.storage.holders == 2, "the bucket is complete again")
@@ -72,7 +73,7 @@ async def check_keys(port: int, folder: Path, blob_id: str) -> None:
     await asyncio.to_thread(shutil.copytree, secrets, wrong)
     (wrong / "s3_secretAccessKey").write_text("another")
     with (
-        pytest.raises(NotAvailable, match=r"refuses the key \(403 SignatureDoesNotMatch\)"),
+        pytest.raises(NotAvailable, match=r"denied.*\(403 SignatureDoesNotMatch\)"),
         open_store(spec, secrets_from_directory(wrong), "aurora") as bucket,
     ):
         await bucket.sizes("ab")

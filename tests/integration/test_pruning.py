@@ -68,7 +68,7 @@ async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(tmp_path
             status, text = await get(client.url, "/v1/blocks/1")
             assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
             (receipt,) = await client.submit(moves(actors, 1), wait=True)
-        await local.when(lambda state: "cannot be reached" in state.storage.bucket_problem, "the outage is reported")
+        await local.when(lambda state: "unreachable" in state.storage.bucket_problem, "the outage is reported")
 
         with serving(tmp_path, port):
             await local.down()

@@ -49,7 +49,7 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         assert anew.returncode == 0, anew.stderr
         assert not (await json_of("list"))[0]["running"]
         stopped = await run_cli("head")
-        assert (stopped.returncode, "nothing runs there" in stopped.stderr) == (3, True), stopped.stderr
+        assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
         again = await json_of("up", "--port", "0", "--detach")
         assert again["height"] == 0
         assert again["genesis_hash"] not in started.stdout

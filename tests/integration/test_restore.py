@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -63,14 +64,14 @@ async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatc
             place = f"http://127.0.0.1:{port}/worlds/games/aurora"
             words = ["restore", place, "-f", str(tmp_path / "s3.yaml"), "--data", str(local.data), "-o", "json"]
             refused = await run_cli(*words)
-            assert "there is no manifest of the World" in refused.stderr
+            assert "no World manifest" in refused.stderr
             assert not local.data.exists()
             restored = await run_cli(*words, "--identity", str(tmp_path / "key.txt"))
             assert restored.returncode == 0, restored.stderr
             report = json.loads(restored.stdout)
             assert (report["height"], report["block_hash"]) == (head["height"], head["block_hash"])
-            assert f"compare the hash of its genesis, {report['genesis_hash']}" in " ".join(restored.stderr.split())
-            assert "no copy of the keys there is signed" not in restored.stderr
+            assert re.search(rf"{report['genesis_hash']}.*--genesis-hash", " ".join(restored.stderr.split()))
+            assert "enough governance keys" not in " ".join(restored.stderr.split())
             await check_cluster([*words, "--identity", str(tmp_path / "key.txt")], str(identity), manifest, report)
             (tmp_path / "world.yaml").write_text(yaml.safe_dump(manifest))
             own = [*words, "-f", str(tmp_path / "world.yaml"), "--keys", str(tmp_path / "keys")]

@@ -69,7 +69,7 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
             path, method = re.sub(r"\{.*\}", "1", operation.path), operation.route.method
             for start in (door, f"{door}/invite/wrong", f"{door}/invite/"):
                 status, text = await answer(start + path, method)
-                assert (status, "only by a link of its host" in text) == (403, True), path
+                assert (status, "invitation link" in text) == (403, True), path
         for path in ("/metrics", "/v1/peers", "/v1/audit", "/v1/dead-letters", "/readyz"):
             assert (await answer(play + path))[0] == 403
         for path in ("/v1/state/../../metrics", "/v1/state/%2e%2e/%2e%2e/metrics", "/page/..%2Fmetrics"):
@@ -77,12 +77,12 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
         assert (await answer(f"{play}/control/v1/writer", "POST"))[0] == 403
 
         refused = await run_cli("submit", "-g", look, *JOIN)
-        assert "this link is for looking" in refused.stderr
+        assert "only allows watching" in refused.stderr
         assert (await run_cli("submit", "-g", play, *JOIN)).returncode == 0
         assert (await run_cli("verify", "--replay", "-g", look)).returncode == 0
         other = f"{play.rpartition('.')[0]}.{base64.urlsafe_b64encode(bytes(32)).decode()[:43]}"
         async with GatewayClient(other, patience=0) as client:
-            with pytest.raises(GatewayUnreachable, match=r"/invite/….*its certificate is not that of the link"):
+            with pytest.raises(GatewayUnreachable, match=r"/invite/….*certificate does not match"):
                 await client.status()
 
 
@@ -97,10 +97,10 @@ async def test_links_survive_a_restart_and_are_revoked_by_renewal(
         assert json.loads((local.data / "share.json").read_text())["at"] == "127.0.0.1"
         assert await share(local) == links
         for words, says in (
-            (("--at", "here"), "is no IPv4 address"),
-            (("--at", "127.0.0.1:99999"), "is no IPv4 address"),
-            (("--public", "http://localhost"), "is no address with https"),
-            (("--at", (await local.control().world()).gateway.removeprefix("http://")), "nothing can listen there"),
+            (("--at", "here"), "IPv4 address"),
+            (("--at", "127.0.0.1:99999"), "IPv4 address"),
+            (("--public", "http://localhost"), "HTTPS address"),
+            (("--at", (await local.control().world()).gateway.removeprefix("http://")), "failed to listen"),
         ):
             assert says in (await run_cli("share", "--data", str(local.data), *words)).stderr
         assert (await local.control().world()).shared == links
@@ -202,7 +202,7 @@ async def test_printed_certificate_is_valid_for_the_current_address(tmp_path: Pa
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
         print_certificate = ("share", "--data", str(local.data), "--certificate")
-        assert "the world is not shared" in (await run_cli(*print_certificate)).stderr
+        assert "not shared" in (await run_cli(*print_certificate)).stderr
         await share(local)
         link = (await share(local, "--at", "127.0.0.3"))["look"]
         certificate = (await run_cli(*print_certificate)).stdout

@@ -176,7 +176,7 @@ async def test_lease_is_renewed_without_permission_to_watch(
     )
     running = asyncio.create_task(loop.run())
     try:
-        await eventually(lambda: f"{name} cannot be watched" in caplog.text, what="the message")
+        await eventually(lambda: f"watch Lease {name}" in caplog.text, what="the message")
         # The API server stores a write before the loop receives the response, so we wait for both.
         await eventually(lambda: loop.is_held, what="the lease")
         version = kubernetes.lease(name)["metadata"]["resourceVersion"]
@@ -189,7 +189,7 @@ async def test_lease_is_renewed_without_permission_to_watch(
 
 
 async def test_missing_lease_raises_not_available(kubernetes: Kubernetes) -> None:
-    with pytest.raises(NotAvailable, match="no such Lease"):
+    with pytest.raises(NotAvailable, match="does not exist"):
         await store(kubernetes, "none").read()
 
 
@@ -236,5 +236,5 @@ async def test_repeated_alert_creates_one_event_on_the_world(kubernetes: Kuberne
     assert (event["metadata"]["name"], event["reason"], event["type"]) == ("aurora.abc", "DiskFull", "Warning")
     assert event["involvedObject"]["uid"] == "u-1"
     kubernetes.make_lease("ownerless")
-    with pytest.raises(NotAvailable, match="no World owns the Lease"):
+    with pytest.raises(NotAvailable, match="not owned"):
         await post_event(ours, "ownerless", suffix="x", reason="DiskFull", message="", warning=True)

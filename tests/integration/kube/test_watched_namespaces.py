@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import urllib.request
 from pathlib import Path
@@ -83,4 +84,4 @@ def test_a_forbidden_namespace_does_not_affect_the_others_and_is_served_when_it_
         grow.request("DELETE", "Pod", "pond-0")
         wait_until(lambda: "pond-0" in grow.objects("Pod"), "the deleted pod is not recreated")
         assert (fetch(port, "/livez"), fetch(port, "/readyz")) == ("ok\n", "ok\n")
-    assert "cannot list namespace alpha" in log.read_text()
+    assert re.search(r"\blist .*namespace alpha", log.read_text())

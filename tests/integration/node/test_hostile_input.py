@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import re
 import socket
 from pathlib import Path
 
@@ -219,7 +220,7 @@ async def test_nodes_of_different_worlds_ban_each_other_and_report_why(
             async def parted() -> bool:
                 found = [json.loads((await node.get("/v1/peers", seconds=PATIENCE))[1])["peers"] for node in nodes]
                 bans = [(peer["connected"], ban["reason"]) for peers in found for peer in peers for ban in peer["bans"]]
-                return bans == [(False, "it is of another world")] * 2
+                return [(connected, "different world" in reason) for connected, reason in bans] == [(False, True)] * 2
 
             async def is_said() -> bool:
                 # The first ban may expire before the command starts. Later bans last longer.
@@ -247,7 +248,7 @@ class TestStartupErrors:
             await world.start()
             await world.commit("v0", [agent("a").act("agent.register", {"position": [0, 0]})])
             locked = material.write_config(material.config("v0"))
-            assert "another process uses this data folder" in await self.refused(locked)
+            assert re.search("another process .*data directory", await self.refused(locked))
             await world["v0"].kill()
             with socket.socket() as taken:
                 taken.bind(("127.0.0.1", 0))
@@ -257,4 +258,4 @@ class TestStartupErrors:
                     path = material.write_config(material.config("v0", **{field: port}))
                     assert "listen" in await self.refused(path)
             (material.node_folder("v0") / "data" / "votes.sqlite").unlink()
-            assert "it is not known what this node has signed" in await self.refused(locked)
+            assert "this node has signed" in await self.refused(locked)

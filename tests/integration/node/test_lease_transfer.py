@@ -116,7 +116,7 @@ async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path
         key = tmp_path / "gov.pem"
         save(signer("gov"), key)
         world[target].signal(signal.SIGSTOP)
-        words = ("writer", "transfer", "--to", target, "--key", str(key), "--gateway", world["g0"].url)
+        words = ("leader", "transfer", "--to", target, "--key", str(key), "--gateway", world["g0"].url)
         code, _, err = await run_cli(*words, "--output", "json")
         assert (code != 0, "error" in as_json(err)) == (True, True), err
         await world.commit("g0", [agents[0].act("agent.move", {"to": [1, now_ms() % 100]})])

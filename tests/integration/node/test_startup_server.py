@@ -56,4 +56,4 @@ async def test_port_in_use_does_not_abort_startup(tmp_path: Path, caplog: pytest
     with socket.create_server(("127.0.0.1", 0)) as other:
         config = Material(tmp_path).config("v0", http_port=other.getsockname()[1])
         with StartupServer(config, StartupProgress()):
-            await until(lambda: "cannot answer probes" in caplog.text, "the warning is logged")
+            await until(lambda: "health probes" in caplog.text, "the warning is logged")
