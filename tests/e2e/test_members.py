@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 import time
 from pathlib import Path
 
@@ -146,12 +147,12 @@ def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(
 
 
 class KeyHolders:
-    """Administrators who keep governance keys outside the cluster and run the commands of docs/guides/governance.md."""
+    """Administrators who keep governance keys outside the cluster and run the commands of the manual."""
 
     def __init__(self, namespace: Namespace, folder: Path):
         self._folder = folder
-        page = (REPOSITORY / "docs/guides/governance.md").read_text()
-        self._blocks = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+        page = (REPOSITORY / "docs/operations/offline-governance-keys.md").read_text()
+        self._blocks = [textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL)]
         kubectl = folder / "bin/kubectl"
         kubectl.parent.mkdir()
         command = f"{TOOL} --name {namespace.cluster.name} kubectl -n {namespace.name}"
