@@ -1,20 +1,54 @@
-"""Run the examples in docs/guides/experiments.md."""
+"""Run the examples in docs/guides/experiments.md and docs/guides/reinforcement-learning.md."""
 
 from __future__ import annotations
 
+import importlib
 import re
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-GUIDE = (Path(__file__).parents[3] / "docs/guides/experiments.md").read_text(encoding="utf-8")
-RULES, TEST, AGENTS, WATCHED, EXPERIMENT, FUTURES, TRAINING = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+import agentworld
+from agentworld.world import World
+from tests.readme import ROOT, code_block, code_blocks
+
+EXPERIMENTS = "docs/guides/experiments.md"
+TRAINING = "docs/guides/reinforcement-learning.md"
+GATEWAY = "http://127.0.0.1:8080"
+RULES, FIRST_RUN = code_blocks("Run a simulation", "python", page=EXPERIMENTS)
 
 
 @pytest.fixture(autouse=True)
 def lake(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("lake.py").write_text(RULES)
+
+
+@pytest.fixture
+def town(tmp_path, monkeypatch):
+    """An importable copy of the example town in the working directory."""
+    shutil.copytree(ROOT / "examples" / "town", tmp_path, dirs_exist_ok=True)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
+    yield tmp_path
+    for name in ("town", "people", "taxes", "study"):
+        sys.modules.pop(name, None)
+
+
+def example(heading):
+    return code_block(heading, "python", page=EXPERIMENTS)
+
+
+def documented_output(heading):
+    return code_block(heading, "text", page=EXPERIMENTS)
+
+
+def without_stock(output):
+    """Mask the fish stock. Its random growth depends on the module's bytes, which change with the interpreter."""
+    return re.sub(r"'stock': \d+", "'stock': N", output)
 
 
 def run(code):
@@ -24,42 +58,55 @@ def run(code):
 
 
 @pytest.mark.slow
-def test_example_tests_pass():
-    tests = [value for name, value in run(TEST).items() if name.startswith("test_")]
-    assert len(tests) == 2
-    for test in tests:
-        test()
+def test_first_example_prints_the_documented_output(capsys):
+    run(FIRST_RUN)
+    assert without_stock(capsys.readouterr().out) == without_stock(documented_output("Run a simulation"))
 
 
 def test_agents_example_prints_the_documented_output(capsys):
-    run(AGENTS)
-    assert f"    {capsys.readouterr().out}" in GUIDE
+    run(example("Test agent programs"))
+    assert capsys.readouterr().out == documented_output("Test agent programs")
 
 
 @pytest.mark.slow
 def test_watched_run_example_writes_an_archive():
-    run(WATCHED)["page"].close()
+    run(example("Visualize a run"))["page"].close()
     assert Path("run.tar").exists()
 
 
 @pytest.mark.slow
 def test_experiment_example_returns_the_documented_results():
-    """The fish stock is not compared, because it depends on the module's bytes, which change with the interpreter."""
+    season = run(example("Run a parameter sweep"))["season"]
     for seed in (0, 1):
-        row = {"seed": seed, "fish": 20, **run(EXPERIMENT)["season"](seed, 20)}
-        printed = re.escape(str(row)).replace(f"'stock':\\ {row['stock']}", r"'stock':\ \d+")
-        assert re.search(printed, GUIDE), printed
+        row = {"seed": seed, "fish": 20, **season(seed, 20)}
+        assert without_stock(str(row)) in without_stock(documented_output("Run a parameter sweep"))
 
 
 @pytest.mark.slow
 def test_fork_example_prints_the_documented_output(capsys):
-    """The fish stock is not compared, for the same reason as in the previous test."""
-    run(FUTURES)
-    printed = "".join(f"    {line}\n" for line in capsys.readouterr().out.splitlines())
-    assert re.sub(r"\d+}", "N}", printed) in re.sub(r"\d+}", "N}", GUIDE)
+    run(example("Fork a world"))
+    assert without_stock(capsys.readouterr().out) == without_stock(documented_output("Fork a world"))
 
 
-def test_training_environment_example_returns_rewards():
-    env = run(TRAINING)["Lake"]()
-    env.reset(seed=1)
-    assert env.step({"ada": 5, "bob": 0})[1] == {"ada": 5, "bob": 0}
+@pytest.mark.slow
+async def test_examples_that_load_the_town_run(town, capsys):
+    """An archive stands in for the running town, and threads stand in for Dask."""
+    study, sweep = code_blocks("Compare agent policies", "python", page=EXPERIMENTS)
+    (town / "study.py").write_text(study, encoding="utf-8")
+    world = World([town / "town.py"])
+    await importlib.import_module("taxes").season(world, 20, 10)
+    world.export("town.tar")
+
+    run(example("Load a running world into Python").replace(GATEWAY, "town.tar"))
+    untaxed, taxed = (int(line.split()[1]) for line in capsys.readouterr().out.splitlines())
+    assert untaxed > taxed
+
+    names = run(sweep.replace(GATEWAY, "town.tar").replace("iterations=10", "iterations=1"))
+    assert [row["houses"] > 0 for row in names["rows"] if row["policy"] == "trader"] == [True, True]
+    with ThreadPoolExecutor(4) as threads:
+        assert names["batch_run"](names["run"], names["parameters"], executor=threads) == names["rows"]
+
+
+def test_training_example_prints_the_documented_output(capsys):
+    run("\n".join(code_blocks("Create an environment", "python", page=TRAINING)))
+    assert capsys.readouterr().out == code_block("Create an environment", "text", page=TRAINING)

@@ -18,13 +18,14 @@ from agentworld_client.keys import load, save
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.messages import Genesis
 from agentworld_node.supervisor.ports import free_port
+from tests.readme import code_block
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.world.agents import signer
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "agents" / "walker.py"
-GUIDE = ROOT / "docs/guides/python-agents.md"
+GUIDE = "docs/guides/python-agents.md"
 
 
 async def test_agent_gets_receipts_and_errors_for_its_actions(
@@ -49,7 +50,7 @@ async def test_agent_gets_receipts_and_errors_for_its_actions(
                 assert (event.kind, event.payload["to"]) == ("agent.moved", [3, 4])
                 break
     async with connect(node.url, key=signer("eve"), agent="ada") as eve:
-        with pytest.raises(Unauthorized, match="another key"):
+        with pytest.raises(Unauthorized, match="ada"):
             await eve.register()
 
 
@@ -165,7 +166,7 @@ async def test_walker_example_answers_every_message_across_node_restarts(
 async def test_program_in_the_agents_guide_prints_its_events(
     node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    program = GUIDE.read_text(encoding="utf-8").partition("```python\n")[2].partition("```")[0]
+    program = code_block("Write an agent in Python", "python", page=GUIDE)
     program = program.replace("http://127.0.0.1:8080", node.url).replace("asyncio.run(main())", "")
     (tmp_path / "guide.py").write_text(program, encoding="utf-8")
     monkeypatch.chdir(tmp_path)

@@ -24,6 +24,7 @@ from agentworld_client.mcp.transcript import check
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit
+from tests.readme import code_block
 from tests.unit.node.running import eventually
 
 pytestmark = pytest.mark.real_time
@@ -311,5 +312,6 @@ async def test_modified_transcript_is_detected_and_not_sealed_again(tmp_path, te
 
 def test_example_in_the_manual_runs(monkeypatch, capsys):
     monkeypatch.chdir(TOWN.parents[2])
-    exec(Path("docs/guides/llm-agents.md").read_text().partition("```python\n")[2].partition("```")[0], {})
-    assert re.search(r'town \w+ "bread"', capsys.readouterr().out)
+    heading, page = "Evaluate models in an in-process world", "docs/guides/llm-agents.md"
+    exec(code_block(heading, "python", page=page), {})
+    assert capsys.readouterr().out == code_block(heading, "text", page=page)

@@ -21,6 +21,7 @@ from agentworld_core.codec import encode
 from agentworld_core.membership.directory import directory_hash
 from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
+from tests.readme import code_block
 from tests.unit.core.membership.worlds import first_directory, signed
 from tests.unit.core.world.agents import signer
 from tests.unit.node.running import RunningNode
@@ -40,11 +41,13 @@ def thrown_message(printed: str) -> str:
 
 
 @pytest.mark.slow
-async def test_readme_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
-    programs = re.findall(r"```js\n(import .+?)```", (ROOT / CLIENT / "README.md").read_text(), re.DOTALL)
+async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
+    headings = ("Create an agent", "Verify responses with proofs")
+    programs = [code_block(heading, "js", page="docs/guides/typescript-agents.md") for heading in headings]
+    assert code_block("Quick start", "js", page=f"{CLIENT}/README.md") == programs[0]
     printed = [await run(tmp_path, program.replace("http://127.0.0.1:8080", node.url)) for program in programs]
     block = node.node.ledger.block(node.height)
-    assert printed == [(0, "ivy has moved in block 2\n"), (0, f"[ 3, 4 ] {block.state_root}\n")]
+    assert printed == [(0, "ivy moved in block 2\n"), (0, f"[ 3, 4 ] {block.state_root}\n")]
 
 
 async def test_committed_bundle_matches_the_build_output(tmp_path: Path) -> None:
