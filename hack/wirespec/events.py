@@ -24,9 +24,9 @@ from agentworld_core.world.kernel import StepInput, step
 from agentworld_core.world.modules import state_records
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.tree import Tree
+from reference.markdown import table
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, a_receipt, manifest
-from wirespec.reference import table
 from wirespec.samples import genesis
 
 EVENT_DESCRIPTIONS = {
@@ -77,14 +77,12 @@ EVENT_DESCRIPTIONS = {
         "The uploaded pieces of a module's code were discarded, because they do not match the artifact's hash."
     ),
     "artifact.removed": (
-        "A module's code was removed, either by governance or to [free space](../guides/governance.md) for other "
-        "code."
+        "A module's code was removed, either by governance or to [free space](../guides/governance.md) for other code."
     ),
     "proposal.created": "A governance proposal was created.",
     "proposal.shadowed": "The dry run of a proposal has finished, with the result in `report`.",
     "proposal.approved": (
-        "A proposal was approved with a key other than the author's. `settled` is true if it now has enough "
-        "approvals."
+        "A proposal was approved with a key other than the author's. `settled` is true if it now has enough approvals."
     ),
     "proposal.applied": "A proposal was applied. Its changes take effect in the next block.",
     "proposal.rejected": "A proposal was rejected.",

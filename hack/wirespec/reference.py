@@ -2,52 +2,34 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 import re
 from collections.abc import Iterator
-from types import ModuleType
-from typing import Any
 
-from agentworld_core import errors as core_errors
 from agentworld_core.codec import DEFAULT_LIMIT, encode, encode_value
 from agentworld_core.codec_plans import MAX_DEPTH
-from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES, AgentWorldError
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger import errors as ledger_errors
-from agentworld_core.ledger import omissions
 from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
 from agentworld_core.signing import signed_bytes
-from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
-from agentworld_node.network import interface
-from agentworld_node.storage import errors as storage_errors
+from reference.markdown import table
 from wirespec.routes import GOSSIP, HTTP, NETWORK_LIMITS, RAW_BODIES, REQUESTS, ROUTES, SIGNERS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
-# The modules whose errors can be sent to peers and clients.
-_ERROR_MODULES: tuple[ModuleType, ...] = (
-    core_errors,
-    ledger_errors,
-    world_errors,
-    omissions,
-    interface,
-    storage_errors,
-)
 _COMMON_FIELDS = {
-    "world_id": "world that it belongs to",
-    "height": "height of the block",
-    "term": "term of the writer lease; with `attempt`, the round",
-    "attempt": "try within the term, from 0",
-    "block_hash": "hash of the signed block",
-    "state_root": "root of the state tree after the block",
-    "directory_epoch": "directory in force at the height",
-    "proposer_id": "member that proposes",
-    "key_id": "key that signs",
-    "public_key": "Ed25519 key",
-    "signature": "Ed25519, over the [signed bytes](wire-format.md#signatures)",
-    "signatures": "of governance keys",
+    "world_id": "The ID of the world.",
+    "height": "The height of the block.",
+    "term": "The term of the leader lease. Together with `attempt`, it identifies the round.",
+    "attempt": "The number of the attempt within the term, starting at 0.",
+    "block_hash": "The hash of the signed block.",
+    "state_root": "The root of the state tree after the block.",
+    "directory_epoch": "The epoch of the membership directory that is active at this height.",
+    "proposer_id": "The ID of the proposing member.",
+    "key_id": "The ID of the signing key.",
+    "public_key": "An Ed25519 public key.",
+    "signature": "The Ed25519 signature of the [signed bytes](wire-format.md#signatures).",
+    "signatures": "The signatures of governance keys.",
 }
 """The default descriptions of fields that many messages share. A field's own ``#:`` comment takes precedence."""
 
@@ -60,18 +42,18 @@ def wire_sections() -> dict[str, str]:
     known = {message.name for message in all_messages().values()}
     unknown = {*ROUTES, *itertools.chain(*REQUESTS.values())} - {*known, *RAW_BODIES}
     if unknown:
-        raise SystemExit(f"hack/wirespec/routes.py speaks of {sorted(unknown)}, which are no messages")
+        raise SystemExit(f"hack/wirespec/routes.py names unknown messages: {sorted(unknown)}")
     return {
-        "limits": _table(("what", "limit"), _limit_rows()),
-        "topics": _table(("topic", "message"), _route_rows(GOSSIP)),
-        "requests": _table(
-            ("request", "question", "answer"),
+        "limits": table(("Item", "Limit"), _limit_rows()),
+        "topics": table(("Topic", "Message"), _route_rows(GOSSIP)),
+        "requests": table(
+            ("Protocol", "Request", "Response"),
             (
                 (", ".join(f"`{name}`" for name in names), *map(_external_link, bodies))
                 for bodies, names in itertools.groupby(REQUESTS, lambda name: REQUESTS[name])
             ),
         ),
-        "http": _table(("endpoint", "message"), _route_rows(HTTP)),
+        "http": table(("Endpoint", "Message"), _route_rows(HTTP)),
         "example": "\n".join(_example_lines()) + "\n",
     }
 
@@ -83,26 +65,21 @@ def message_sections() -> dict[str, str]:
     """
     signed = {message.name for message in all_messages().values() if message.is_signed}
     if signed != SIGNERS.keys():
-        raise SystemExit(f"hack/wirespec/routes.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
+        raise SystemExit(f"hack/wirespec/routes.py: SIGNERS is out of date for {sorted(signed ^ SIGNERS.keys())}")
     return {
         "numbers": ", ".join(f"{number} {_link(message.name)}" for number, message in all_messages().items()) + "\n",
-        "repeated fields": _table(("field", "type", "meaning"), _common_field_rows()),
+        "repeated fields": table(("Field", "Type", "Description"), _common_field_rows()),
         "messages": "\n".join(line for message in all_messages().values() for line in _message_lines(message)),
     }
 
 
-def _table(header: tuple[str, ...], rows: Iterator[tuple[object, ...]]) -> str:
-    lines = [header, ("---",) * len(header), *rows]
-    return "".join("| " + " | ".join(str(cell) for cell in line) + " |\n" for line in lines)
-
-
 def _limit_rows() -> Iterator[tuple[str, str]]:
-    yield "an encoding, where nothing else is said", _format_size(DEFAULT_LIMIT)
-    yield "a genesis", _format_size(GENESIS_LIMIT)
-    yield "depth of data without a schema", str(MAX_DEPTH)
-    yield "a gossip message", _format_size(NETWORK_LIMITS.publish_bytes)
-    yield "a request and an answer", _format_size(NETWORK_LIMITS.request_bytes)
-    yield "open requests of one peer", str(NETWORK_LIMITS.serve_per_peer)
+    yield "Encoded message, unless another limit is given", _format_size(DEFAULT_LIMIT)
+    yield "Genesis", _format_size(GENESIS_LIMIT)
+    yield "Nesting depth of schemaless data", str(MAX_DEPTH)
+    yield "Gossip message", _format_size(NETWORK_LIMITS.publish_bytes)
+    yield "Request or response", _format_size(NETWORK_LIMITS.request_bytes)
+    yield "Concurrent requests per peer", str(NETWORK_LIMITS.serve_per_peer)
 
 
 def _route_rows(channel: str) -> Iterator[tuple[str, str]]:
@@ -134,32 +111,6 @@ def _link(name: str) -> str:
     return f"[{name}](#{name})"
 
 
-def _wire_codes() -> str:
-    later, never = (
-        ", ".join(f"`{code}`" for code in sorted(WIRE_CODES) if (code in RETRYABLE_WIRE_CODES) is wanted)
-        for wanted in (True, False)
-    )
-    return f"- Try again later, unchanged: {later}.\n- Do not try again: {never}.\n"
-
-
-def _error_rows() -> Iterator[tuple[object, ...]]:
-    """Yield a table row for each error code that can reach a peer: code, wire code, HTTP status and meaning."""
-    error_classes: dict[str, type[AgentWorldError]] = {}
-    for module in _ERROR_MODULES:
-        for _, error_class in inspect.getmembers(module, inspect.isclass):
-            if issubclass(error_class, AgentWorldError) and error_class.__module__ == module.__name__:
-                error_classes.setdefault(error_class.code, error_class)
-    for code, error_class in sorted(error_classes.items()):
-        if error_class is not AgentWorldError:
-            yield f"`{code}`", f"`{error_class.wire}`", error_class.http_status, _first_paragraph(error_class)
-    yield "`internal`", "`ERR_NOT_AVAILABLE`", 500, "The node failed; its log says why."
-
-
-def _first_paragraph(error_class: type[Any]) -> str:
-    """Return the first paragraph of a class's docstring, as Markdown for a table cell."""
-    return _docstring_to_markdown(inspect.cleandoc(error_class.__doc__ or "").split("\n\n")[0]).replace("|", "\\|")
-
-
 def _common_field_rows() -> Iterator[tuple[str, str, str]]:
     """Yield the name, type and default description of each field that many messages share.
 
@@ -178,7 +129,7 @@ def _message_lines(message: Message) -> Iterator[str]:
     yield f"### {message.name}"
     yield ""
     count = f"{len(message.fields)} field{'s' if len(message.fields) > 1 else ''}"
-    sentences = [f"Number {message.number}, {count}. {_docstring_to_markdown(message.meaning)}"]
+    sentences = [f"Schema number {message.number}, {count}. {_docstring_to_markdown(message.meaning)}"]
     if message.is_signed:
         sentences.append(f"Signed by {SIGNERS[message.name]}.")
     # The gossip topics and HTTP endpoints are listed in the tables of docs/reference/wire-format.md.
@@ -189,7 +140,7 @@ def _message_lines(message: Message) -> Iterator[str]:
     )
     yield " ".join(sentences)
     yield ""
-    yield "| field | type | meaning |"
+    yield "| Field | Type | Description |"
     yield "|---|---|---|"
     for is_common, fields in itertools.groupby(message.fields, lambda field: _is_common_field(message, field[0])):
         if is_common:
@@ -217,17 +168,17 @@ def _example_lines() -> Iterator[str]:
     """Yield the Markdown lines of the worked example, which encodes and signs one action step by step."""
     action, ada = worked_action(), signer("ada")
     payload, signed_data, data = action.payload_cbor, signed_bytes(action), encode(action)
-    yield "The seed of ada's key is the BLAKE3 of the three bytes `ada`:"
+    yield "The seed of ada's key is the BLAKE3 hash of the three bytes `ada`:"
     yield ""
-    yield "```"
+    yield "```text"
     yield f"seed        {ada.seed.hex()}"
     yield f"public key  {ada.public_key.hex()}"
-    yield f"key id      {ada.key_id}      first 16 bytes of the BLAKE3 of the public key"
+    yield f"key id      {ada.key_id}      first 16 bytes of the BLAKE3 hash of the public key"
     yield "```"
     yield ""
-    yield 'The payload is data without a schema, `{"position": [3, -4]}`:'
+    yield 'The payload is schemaless data, `{"position": [3, -4]}`:'
     yield ""
-    yield "```"
+    yield "```text"
     yield "a1                      map of 1"
     yield "  68 706f736974696f6e   text of 8 bytes: position"
     yield "  82 03 23              list of 2: 3, -4"
@@ -236,16 +187,16 @@ def _example_lines() -> Iterator[str]:
     yield f"payload_hash  {content_id(payload)}"
     yield "```"
     yield ""
-    yield "The action, field by field; `action_id` and `signature` are still empty:"
+    yield "The action is first encoded with an empty `action_id` and an empty `signature`:"
     yield ""
-    yield "```"
+    yield "```text"
     yield from _annotated_dump(action)
     yield "```"
     yield ""
-    yield "The BLAKE3 of these bytes is the `action_id`, which takes its place (`78 40` and 64 digits for `60`). What"
-    yield "is signed is the domain and the bytes that result:"
+    yield "The BLAKE3 hash of these bytes is the `action_id`. In the encoding, `78 40` and its 64 digits replace the"
+    yield "empty text `60`. The signature covers the domain, followed by the resulting bytes:"
     yield ""
-    yield "```"
+    yield "```text"
     yield f"action_id     {action_id_of(action)}"
     domain = signed_data[: signed_data.index(b"\0") + 1]
     yield f"domain        {domain.hex()}"
@@ -255,10 +206,10 @@ def _example_lines() -> Iterator[str]:
     yield f"              {action.signature.hex()[64:]}"
     yield "```"
     yield ""
-    yield f"With the signature (`58 40` and 64 bytes for `40`) the action has {len(data)} bytes, of the BLAKE3"
-    yield f"`{envelope_id(action)}`; these are the bytes:"
+    yield f"Finally, `58 40` and the signature replace the empty bytes `40`. The action now has {len(data)} bytes,"
+    yield f"and its BLAKE3 hash is `{envelope_id(action)}`:"
     yield ""
-    yield "```"
+    yield "```text"
     text = data.hex()
     yield from (text[start : start + 96] for start in range(0, len(text), 96))
     yield "```"
@@ -282,7 +233,7 @@ def _describe_value(value: object) -> str:
     if isinstance(value, int):
         return f" {value}"
     if isinstance(value, str) and len(value) < 32:
-        return f" {value}" if value else " of nothing"
+        return f" {value}" if value else ", empty"
     return f" of {len(value)}" if isinstance(value, str | bytes) else ""
 
 
