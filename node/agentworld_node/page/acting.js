@@ -139,7 +139,8 @@ export class Player extends Agent {
     const stored = this.storedAgents.find((item) => item.id === id && item.used);
     const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
     await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position }).catch((error) => {
-      if (error.code === "unauthorized" && error.message.includes("another key"))
+      // The kernel says "another key", and the gateway's admission check says "a different key".
+      if (error.code === "unauthorized" && /(another|a different) key/.test(error.message))
         throw new Error(`The name ${id} is already taken. Choose another name, or import its key below.`);
       if (error.code !== "already_exists") throw error;
     });
