@@ -89,7 +89,7 @@ def plan_members(
         voters += [name for name in unwanted if name in present]
         problem = explain_missing_quorum(changed, present=voters)
         if problem is not None:
-            verdict = "may not leave" if leaving else "may not have another weight"
+            verdict = "may not leave" if leaving else "may not change weight"
             return RefusedChange("OthersAway", problem, leaving or reweighted, verdict)
     descriptions = [*(f"add {member.member_id}" for member in joining), *(f"remove {name}" for name in leaving)]
     return DirectoryChanges(members=members, revoked=tuple(revoked), reason=", ".join(descriptions) or "update members")
