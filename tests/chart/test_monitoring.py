@@ -95,7 +95,7 @@ def test_every_alert_has_a_description_and_is_documented() -> None:
     for rule in read(ALERTS)["groups"][0]["rules"]:
         assert set(rule["annotations"]) == {"summary", "description"}
         assert rule["labels"]["severity"] in ("warning", "critical")
-        assert f"| `{rule['alert']}` |" in manual
+        assert f"| `{rule['alert']}` | {rule['labels']['severity']} | {rule.get('for', '0m')} |" in manual
 
 
 @pytest.fixture
