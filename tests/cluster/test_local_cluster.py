@@ -89,7 +89,7 @@ def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_anoth
     assert mine.all() == {}
     assert not mine.folders.state.exists()
     assert tool.try_run("status").returncode == 3
-    assert "down already" in tool.try_run("down").stderr
+    assert "already down" in tool.try_run("down").stderr
 
     assert other.try_run("status").returncode == 0
     assert other.run("kubectl", "exec", "box", "--", "cat", "/data/log") == "started\n"

@@ -149,7 +149,7 @@ def test_a_process_is_frozen_thawed_and_killed_by_its_name(processes: Processes)
     comes_to("SR")
     processes.signal("one", signal.SIGKILL)
     comes_to("-")
-    with pytest.raises(ClusterError, match="one does not run; there are one"):
+    with pytest.raises(ClusterError, match="one is not running; known components: one"):
         processes.signal("one", signal.SIGCONT)
 
 

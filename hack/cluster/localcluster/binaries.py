@@ -77,7 +77,7 @@ def build(cache: Path) -> Binaries:
     target = locate(cache)
     if target.built:
         return target
-    with locked(cache / "build.lock", waiting_for="another build of the same parts"):
+    with locked(cache / "build.lock", waiting_for="another build of the cluster components"):
         if not target.built:
             _build(target)
     return target
@@ -86,7 +86,7 @@ def build(cache: Path) -> Binaries:
 def _build(target: Binaries) -> None:
     if problem := check_go():
         raise ClusterError(problem)
-    say("building the parts of Kubernetes; the first time takes 10-15 minutes on two cores, later nothing")
+    say("building the Kubernetes components; this takes 10-15 minutes on two cores, and the result is cached")
     version = run(["go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes"], cwd=TOOLS_MODULE).strip()
     prefix = "k8s.io/component-base/version.git"
     minor = version.split(".")[1]
@@ -141,7 +141,7 @@ def check_go() -> str | None:
         # Inside our module, Go might download the required toolchain just to print its version.
         version, _, toolchain = run(["go", "env", "GOVERSION", "GOTOOLCHAIN"], cwd=Path("/")).partition("\n")
     except ClusterError as error:
-        return f"go does not run; {remedy}. {error}"
+        return f"go failed to run; {remedy}. {error}"
     # Since version 1.21, Go downloads the toolchain that a module requires, unless GOTOOLCHAIN forbids it.
     if toolchain.strip().endswith("auto") or _version_numbers(version) >= _version_numbers(required):
         return None

@@ -18,15 +18,15 @@ from .settings import DEFAULT_NAME, Folders, folders
 # The arguments after these commands are passed unparsed to the program of the same name.
 PASSTHROUGH_COMMANDS = ("kubectl", "helm")
 
-DESCRIPTION = """A real Kubernetes on this machine: processes and namespaces that this tool builds and starts, or kind
-where a Docker daemon answers. Several clusters live side by side by name."""
+DESCRIPTION = """Run a Kubernetes cluster on this machine. If Docker is available, the cluster runs in kind.
+Otherwise, this tool builds the components and runs them as local processes. Use --name to run several clusters."""
 
 EPILOG = """environment:
   CLUSTER_NAME       the cluster's name when --name is not given (default: agent-world)
-  CLUSTER_PROVIDER   local or kind, instead of asking whether a Docker daemon answers
-  XDG_CACHE_HOME     where binaries, images and state are kept (default: ~/.cache)
+  CLUSTER_PROVIDER   local or kind (default: kind if `docker info` succeeds)
+  XDG_CACHE_HOME     the directory for binaries, images and state (default: ~/.cache)
 
-exit codes: 0 done, 1 failed (the reason is on standard error), 2 wrong usage, 3 `status` of a cluster that is not up,
+exit codes: 0 success, 1 failure (see standard error), 2 usage error, 3 the cluster is not up (`status` only),
 130 interrupted."""
 
 
@@ -55,7 +55,7 @@ def provider_for(paths: Folders) -> Provider:
     """
     requested = os.environ.get("CLUSTER_PROVIDER", "")
     if requested not in ("", "kind", "local"):
-        raise ClusterError(f"CLUSTER_PROVIDER is kind or local, not {requested!r}")
+        raise ClusterError(f"CLUSTER_PROVIDER must be kind or local, not {requested!r}")
     if not requested and (paths.state / "slot").exists():
         requested = "local"
     if not requested and (paths.state / "kind.yaml").exists():
@@ -154,9 +154,9 @@ def _parser() -> argparse.ArgumentParser:
         prog="cluster", description=DESCRIPTION, epilog=EPILOG, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     name = os.environ.get("CLUSTER_NAME") or DEFAULT_NAME
-    parser.add_argument("--name", default=name, help="which cluster (default: %(default)s)")
+    parser.add_argument("--name", default=name, help="name of the cluster (default: %(default)s)")
     shared = argparse.ArgumentParser(add_help=False)
-    shared.add_argument("--name", default=argparse.SUPPRESS, help=f"which cluster (default: {name})")
+    shared.add_argument("--name", default=argparse.SUPPRESS, help=f"name of the cluster (default: {name})")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
     def command(command_name: str, summary: str) -> argparse.ArgumentParser:
@@ -164,35 +164,35 @@ def _parser() -> argparse.ArgumentParser:
             command_name, help=summary, description=summary[0].upper() + summary[1:] + ".", parents=[shared]
         )
 
-    up = command("up", "start the cluster, building its parts the first time; says so when it is up already")
+    up = command("up", "start or repair the cluster; the first run also builds its components")
     up.add_argument(
-        "--nodes", type=int, default=1, metavar="N", help="nodes that take pods, 1 to 9 (default: %(default)s)"
+        "--nodes", type=int, default=1, metavar="N", help="number of worker nodes, 1 to 9 (default: %(default)s)"
     )
-    down = command("down", "stop the cluster and leave nothing behind but its state")
-    down.add_argument("--purge", action="store_true", help="remove its state too")
+    down = command("down", "stop the cluster and keep its objects and volumes")
+    down.add_argument("--purge", action="store_true", help="also delete the cluster's objects and volumes")
     command("check", "list the missing prerequisites for a cluster and its tests, without changing anything")
-    command("build", "build the parts and install the packages that a cluster needs, without starting one")
-    image = command("image", "build images of ours (targets of the Dockerfile: node, operator) and print their names")
+    command("build", "build the components and install the packages that a cluster needs, without starting one")
+    image = command("image", "build the project's images (Dockerfile targets: node, operator) and print their names")
     image.add_argument("target", nargs="+", metavar="TARGET")
     image.add_argument("--tag", default="dev", help="default: %(default)s")
-    image.add_argument("--load", action="store_true", help="load them into the cluster too")
-    image.add_argument("--save", type=Path, metavar="FOLDER", help="write them there too, as archives for docker load")
-    load = command("load", "bring images to every node: names in the image store, or .tar archives")
+    image.add_argument("--load", action="store_true", help="also load the images into the cluster")
+    image.add_argument("--save", type=Path, metavar="DIR", help="also save the images in DIR, for `docker load`")
+    load = command("load", "load images into every node, from the image store or from .tar archives")
     load.add_argument("image", nargs="+", metavar="IMAGE")
     command("status", "show addresses, processes and nodes")
     logs = command("logs", "show a component's log, or list the components")
     logs.add_argument("component", nargs="?", metavar="COMPONENT")
     logs.add_argument(
-        "--lines", "-n", type=int, default=100, metavar="N", help="the last N lines (default: %(default)s)"
+        "--lines", "-n", type=int, default=100, metavar="N", help="show the last N lines (default: %(default)s)"
     )
-    logs.add_argument("--follow", "-f", action="store_true", help="go on as it grows")
-    fault = command("fault", "kill, freeze or thaw a component, as a test of what runs on it; `up` starts the killed")
+    logs.add_argument("--follow", "-f", action="store_true", help="stream new log lines")
+    fault = command("fault", "inject a fault: kill, freeze or thaw a component; `up` restarts killed components")
     fault.add_argument("deed", choices=("kill", "freeze", "thaw"))
-    fault.add_argument("component", metavar="COMPONENT", help="as `status` names it, such as kube-apiserver or node2")
-    command("kubeconfig", "print the path of the credentials")
-    command("provider", "print which kind of cluster this is: local or kind")
+    fault.add_argument("component", metavar="COMPONENT", help="a name from `status`, such as kube-apiserver or node2")
+    command("kubeconfig", "print the path of the cluster's kubeconfig file")
+    command("provider", "print the cluster's provider: local or kind")
     for word in PASSTHROUGH_COMMANDS:
-        command(word, f"run {word} against the cluster; everything behind the word is handed to it")
+        command(word, f"run {word} against the cluster; all remaining arguments are passed to it")
     return parser
 
 

@@ -44,7 +44,7 @@ def run(
         raise ClusterError(f"{argv[0]} is not installed") from error
     if result.returncode != 0:
         tail = "\n".join((result.stdout + result.stderr).strip().splitlines()[-15:])
-        raise ClusterError(f"{' '.join(argv[:6])} … ended with {result.returncode}:\n{tail}")
+        raise ClusterError(f"{' '.join(argv[:6])} … exited with code {result.returncode}:\n{tail}")
     return result.stdout
 
 
@@ -61,7 +61,7 @@ def wait_until(condition: Callable[[], bool], *, what: str, seconds: float = DEF
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() >= deadline:
-            raise ClusterError(f"gave up after {seconds:.0f} s waiting for {what}")
+            raise ClusterError(f"timed out after {seconds:.0f} s waiting for {what}")
         time.sleep(0.1)
 
 

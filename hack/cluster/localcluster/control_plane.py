@@ -20,7 +20,9 @@ def start_storage_and_server(folders: Folders, addresses: Addresses, processes: 
     """
     if not any(processes.alive(name) for name in COMPONENTS) and (busy := busy_ports(addresses)):
         ports = ", ".join(str(port) for port in busy)
-        raise ClusterError(f"another program listens on port {ports}; stop it, or `down --purge` to get other ports")
+        raise ClusterError(
+            f"port {ports} is in use; free it, or delete the cluster with `down --purge` to get new ports"
+        )
     if not processes.alive(ETCD):
         processes.spawn(ETCD, _etcd_command(folders, addresses))
     url = f"http://127.0.0.1:{addresses.ports['etcd']}/health"
@@ -58,7 +60,7 @@ def wait(processes: Processes, name: str, condition: Callable[[], bool]) -> None
         return condition()
 
     try:
-        wait_until(is_ready, what=f"{name} to answer")
+        wait_until(is_ready, what=f"{name} to become ready")
     except ClusterError as error:
         raise ClusterError(f"{error}\n{processes.tail(name)}") from error
 

@@ -44,7 +44,7 @@ def install() -> None:
     if not packages:
         return
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
-        raise ClusterError("please install these packages (Debian's names): " + " ".join(packages))
+        raise ClusterError("install these Debian packages or their equivalents: " + " ".join(packages))
     with step("installing " + " ".join(packages)):
         environment = {"DEBIAN_FRONTEND": "noninteractive"}
         run(["apt-get", "update", "-qq"], env=environment)

@@ -45,7 +45,7 @@ def reference(image: str) -> str:
 def name_for_target(target: str, tag: str) -> str:
     """Return the image name for a target of our Dockerfile. Raise ClusterError for an unknown target."""
     if target not in TARGETS:
-        raise ClusterError(f"the Dockerfile has the targets {', '.join(TARGETS)}, not {target!r}")
+        raise ClusterError(f"unknown Dockerfile target {target!r}; available targets: {', '.join(TARGETS)}")
     return f"localhost/agent-world/{target}:{tag}"
 
 
@@ -119,11 +119,11 @@ def ensure_archive(image: str, archive_dir: Path) -> Path:
     if image.endswith((".tar", ".oci")):
         path = Path(image).resolve()
         if not path.is_file():
-            raise ClusterError(f"there is no file {path}")
+            raise ClusterError(f"file {path} does not exist")
         return path
     name = reference(image)
     if not succeeds(_buildah("inspect", "--type", "image", name), seconds=DEFAULT_TIMEOUT_SECONDS):
-        raise ClusterError(f"buildah has no image {name}; build ours with `image`, or name a .tar file")
+        raise ClusterError(f"buildah has no image {name}; build it with `image`, or specify a .tar file")
     target = archive_dir / (name.replace("/", "-").replace(":", "-") + ".tar")
     id_file = target.with_suffix(".id")
     image_id = run(_buildah("inspect", "--type", "image", "--format", "{{.FromImageID}}", name)).strip()

@@ -135,14 +135,14 @@ class Kind:
     def kubeconfig(self) -> Path:
         """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
         if not self.folders.kubeconfig.exists():
-            raise ClusterError(f"there is no cluster {self.folders.name}; `up` makes one")
+            raise ClusterError(f"cluster {self.folders.name} does not exist; create it with `up`")
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
         """Return the path of a program on the user's PATH. Raise ClusterError if it is missing."""
         path = shutil.which(name)
         if path is None:
-            raise ClusterError(f"a Docker daemon answers, so kind is used, but {name} is not on the PATH; install it")
+            raise ClusterError(f"the kind provider is selected, but {name} is not on the PATH; install it")
         return path
 
     def _exists(self) -> bool:

@@ -71,7 +71,7 @@ class Local:
                 self._start(machine, [Node(machine, number) for number in node_numbers])
             except BaseException:
                 if was_down:
-                    say("stopping what was started; the logs stay, see `logs`")
+                    say("stopping the components that were started; run `logs` to see their logs")
                     self._stop(machine)
                 raise
 
@@ -104,11 +104,11 @@ class Local:
         _require_root()
         addresses = slots.recorded(self.folders)
         if addresses is None and not self.folders.state.exists():
-            say(f"cluster {self.folders.name} is down already")
+            say(f"cluster {self.folders.name} is already down")
             return
         with self._locked():
             started_at = time.monotonic()
-            outcome = "is down" if self.processes.names() else "is down already"
+            outcome = "is down" if self.processes.names() else "is already down"
             # Clean up even if no process is recorded. A killed run may have left devices and cgroups, which are found
             # by name.
             if addresses is not None:
@@ -116,7 +116,7 @@ class Local:
             say(f"cluster {self.folders.name} {outcome}, {elapsed(started_at)}")
             if purge:
                 _remove_tree(self.folders.state)
-                say(f"forgot the state of cluster {self.folders.name}")
+                say(f"deleted the state of cluster {self.folders.name}")
 
     def _stop(self, machine: Machine) -> None:
         self.processes.stop([addons.PROVISIONER], seconds=1)
@@ -129,7 +129,7 @@ class Local:
             control_plane.stop(self.processes)
             self.processes.stop_unrecorded()
         if remaining := self.processes.names():
-            raise ClusterError(f"still recorded after stopping everything: {', '.join(remaining)}")
+            raise ClusterError(f"components still have PID files after the shutdown: {', '.join(remaining)}")
 
     def image(self, targets: list[str], tag: str) -> list[str]:
         """Build targets of our Dockerfile with buildah and return the image names."""
@@ -173,7 +173,7 @@ class Local:
         _require_root()
         if action != "kill" and component.removeprefix("node").isdigit():
             raise ClusterError(
-                f"a node can only be killed; to {action} a part of it name that, such as {component}-kubelet"
+                f"a node can only be killed; to {action} a component, give its name, such as {component}-kubelet"
             )
         self.processes.signal(component, _FAULT_SIGNALS[action])
         say(f"cluster {self.folders.name}: {action} {component}")
@@ -195,7 +195,7 @@ class Local:
         running = [name for name in names if self.processes.alive(name)]
         for name in names:
             record = self.processes.recorded(name)
-            print(f"  {'runs' if name in running else 'DEAD':<6}{name:<26}{record.pid if record else ''}")
+            print(f"  {'running' if name in running else 'DEAD':<9}{name:<26}{record.pid if record else ''}")
         if control_plane.SERVER not in running:
             return False
         print(self._kubectl("get", "nodes", "--output=wide").rstrip())
@@ -216,20 +216,22 @@ class Local:
             path for name, path in log_files.items() if name == component or name.partition("-")[2] == component
         ]
         if not selected:
-            raise ClusterError(f"no component {component!r}; there are: {', '.join(log_files) or 'none'}")
+            raise ClusterError(
+                f"unknown component {component!r}; available components: {', '.join(log_files) or 'none'}"
+            )
         command = ["tail", f"--lines={lines}", *(["--follow=name"] if follow else []), *map(str, selected)]
         subprocess.run(command, check=False)
 
     def kubeconfig(self) -> Path:
         """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
         if not self.folders.kubeconfig.exists():
-            raise ClusterError(f"there is no cluster {self.folders.name}; `up` makes one")
+            raise ClusterError(f"cluster {self.folders.name} does not exist; create it with `up`")
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
         """Return the path of kubectl or helm in our Go build. Raise ClusterError if it has not been built."""
         if not self.binaries.built:
-            raise ClusterError("nothing is built yet; see `build`")
+            raise ClusterError("the cluster components have not been built; run `build` first")
         return str(self.binaries.bin / name)
 
     def _machine(self, addresses: Addresses) -> Machine:
@@ -259,7 +261,7 @@ class Local:
         """Raise ClusterError if `up` cannot run with this user, number of nodes or cache directory."""
         _require_root()
         if not 1 <= nodes <= MAX_NODES:
-            raise ClusterError(f"--nodes takes 1 to {MAX_NODES}")
+            raise ClusterError(f"--nodes must be between 1 and {MAX_NODES}")
         if problem := self._check_cache_dir():
             raise ClusterError(problem)
 
@@ -267,7 +269,7 @@ class Local:
         """Return an error message if the nodes would not be able to see the cache directory, or None."""
         for hidden in ("/run", "/var"):  # Each node mounts its own directories over these.
             if self.folders.cache.resolve().is_relative_to(hidden):
-                return f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to a folder elsewhere"
+                return f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to another directory"
         return None
 
 

@@ -111,7 +111,7 @@ class Processes:
 
         def has_forked() -> bool:
             if wrapper.poll() is not None:
-                raise ClusterError(f"{name} ended at once:\n{self.tail(name)}")
+                raise ClusterError(f"{name} exited immediately:\n{self.tail(name)}")
             child_pids.extend(pid for pid, stat in live_processes() if stat.parent == wrapper.pid)
             return bool(child_pids)
 
@@ -122,7 +122,7 @@ class Processes:
         """Write the PID file for a process. Raise ClusterError if the process has already exited."""
         stat = stat_of(pid)
         if stat is None:
-            raise ClusterError(f"{name} ended at once:\n{self.tail(name)}")
+            raise ClusterError(f"{name} exited immediately:\n{self.tail(name)}")
         self.pids.mkdir(parents=True, exist_ok=True)
         # Write and rename, so that a killed run never leaves a partial PID file.
         temporary = self.pids.with_name(f".pid-of-{name}")
@@ -144,7 +144,7 @@ class Processes:
         """Return the PID of a named process. Raise ClusterError with the tail of its log if it is not running."""
         record = self.recorded(name)
         if record is None or not self.alive(name):
-            raise ClusterError(f"{name} does not run:\n{self.tail(name)}")
+            raise ClusterError(f"{name} is not running:\n{self.tail(name)}")
         return record.pid
 
     def names(self) -> list[str]:
@@ -164,7 +164,7 @@ class Processes:
         record = self.recorded(name)
         members = [] if record is None else _session_members(record)
         if not members:
-            raise ClusterError(f"{name} does not run; there are {', '.join(self.names()) or 'no components'}")
+            raise ClusterError(f"{name} is not running; known components: {', '.join(self.names()) or 'none'}")
         for pid in members:
             signal_process(pid, number)
 
@@ -184,7 +184,7 @@ class Processes:
             for pid in _session_members(record):
                 signal_process(pid, signal.SIGKILL)
         for name, record in records.items():
-            wait_until(lambda record=record: not _session_members(record), what=f"{name} to end")  # type: ignore[misc]
+            wait_until(lambda record=record: not _session_members(record), what=f"{name} to exit")  # type: ignore[misc]
             (self.pids / name).unlink()
         self._children = [child for child in self._children if child.poll() is None]
 
@@ -210,7 +210,7 @@ class Processes:
             signal_process(pid, signal.SIGKILL)
         wait_until(
             lambda: not any((stat := stat_of(pid)) and stat.start == start for pid, start in strays.items()),
-            what="unrecorded processes to end",
+            what="unrecorded processes to exit",
         )
 
 

@@ -153,7 +153,7 @@ class Addresses:
 def folders(name: str) -> Folders:
     """Return the paths of the named cluster. Raise ClusterError if the name is invalid."""
     if not _NAME_PATTERN.fullmatch(name):
-        raise ClusterError(f"a cluster's name has 1-32 lower-case letters, digits and dashes, so {name!r} does not do")
+        raise ClusterError(f"invalid cluster name {name!r}: use 1-32 lowercase letters, digits and dashes")
     return Folders(cache_dir() / "cluster", name)
 
 

@@ -67,7 +67,7 @@ def claim(folders: Folders) -> Addresses:
                 folders.state.mkdir(parents=True, exist_ok=True)
                 (folders.state / "slot").write_text(f"{slot}\n")
                 return Addresses(slot)
-    raise ClusterError(f"all {SLOTS} slots are taken; see {folders.states} and `down --purge` what is not needed")
+    raise ClusterError(f"all {SLOTS} slots are in use; delete a cluster in {folders.states} with `down --purge`")
 
 
 def is_free(addresses: Addresses, routes: list[ipaddress.IPv4Network]) -> bool:
