@@ -1,10 +1,10 @@
-"""An agent that walks where others tell it to: send it a message with a position, such as [3, 4].
+"""An agent that moves on request. Send it a message with a position, such as [3, 4].
 
     agentworld keys generate walker.pem
     python walker.py &
     agentworld submit --key alice.pem --agent alice message.send '{"to": "walker", "body": [3, 4]}'
 
-It goes on after a restart of the world, and after one of its own: messages wait until they are answered.
+The agent resumes after either it or the world restarts, because messages stay in its inbox until it has handled them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from agentworld_client.errors import ActionNotTaken
 
 
 async def main() -> None:
-    """Answers messages until it is stopped."""
+    """Reply to messages until the program is stopped."""
     async with connect(key="walker.pem", agent="walker") as walker:
         await walker.register(0, 0)
         async for message in walker.inbox():

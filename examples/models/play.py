@@ -23,7 +23,7 @@ SMALL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
 class Model:
-    """A model that is too small to call tools by itself: it writes only what schemas allow, in words it has read."""
+    """A model too small for tool calling. Decoding is constrained to the tool schemas and strings in the prompt."""
 
     def __init__(self, name: str):
         self._tokens = AutoTokenizer.from_pretrained(name)
@@ -31,7 +31,7 @@ class Model:
         self._dice = torch.Generator().manual_seed(1)
 
     def decide(self, system: str, seen: str, tools: list[Any]) -> tuple[str, dict[str, Any]]:
-        """Returns the name of a tool and what to give it."""
+        """Choose a tool, and return its name and arguments."""
         chat = [{"role": "system", "content": system}, {"role": "user", "content": seen}]
         self._past, self._words = None, re.findall(r'"([\w -]+)"(?!:)', seen)
         self._read(self._tokens.apply_chat_template(chat, tokenize=False, add_generation_prompt=True) + 'I call "')
@@ -54,7 +54,7 @@ class Model:
         return self._choose({f' "{word}': word for word in self._words}, '"')
 
     def _choose(self, choices: dict[str, Any], end: str) -> Any:
-        """Returns the choice that the model writes, drawing token by token from those that are left."""
+        """Sample one of the choices token by token, allowing only tokens that continue a remaining choice."""
         left = {words: self._ids(words) + self._ids(end) for words in choices}
         while len(left) > 1:
             allowed = sorted({ids[0] for ids in left.values()})
@@ -76,7 +76,7 @@ class Model:
 
 
 async def main(address: str, seconds: str = "180", name: str = SMALL) -> None:
-    """Looks and acts in turn, and prints what comes of it."""
+    """Alternate between observing the world and acting, and print the result of each action."""
     model, tried, answers = Model(name), set(), []
     headers = {"Authorization": f"Bearer {os.environ['TOKEN']}"}
     async with (
@@ -85,7 +85,7 @@ async def main(address: str, seconds: str = "180", name: str = SMALL) -> None:
     ):
         end = time.monotonic() + float(seconds)
         while time.monotonic() < end:
-            # So small a model would do the same for ever: it tries all tools before it may use one again.
+            # A small model would repeat one action forever, so it must try every tool before it can reuse one.
             tools = [tool for tool in (await client.list_tools()).tools if tool.name not in ("look", "wait")]
             tried = tried if any(tool.name not in tried for tool in tools) else set()
             tools = [tool for tool in tools if tool.name not in tried]

@@ -1,4 +1,4 @@
-"""Forty people with names and faces, who live in the town until Ctrl-C: ``python folk.py``."""
+"""Run forty agents with names and icons in the town, until Ctrl-C: ``python folk.py``."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ DICE = random.Random()
 
 
 def somewhere() -> list[int]:
-    """Returns a place in the town."""
+    """Return a random position in the town."""
     return [DICE.randrange(SIDE), DICE.randrange(SIDE)]
 
 
 def wish(one: dict[str, Any], place: list[int], goal: list[int]) -> tuple[str, dict[str, Any]]:
-    """Returns what somebody does next: a step on the way, or what is their habit, which may give them another goal."""
+    """Return an agent's next action: a step toward its goal or, once there, an activity. May update ``goal``."""
     if place != goal:
         return "agent.move", {"to": [at + max(-3, min(3, to - at)) for at, to in zip(place, goal, strict=True)]}
     if DICE.randrange(25) == 0:
@@ -50,15 +50,15 @@ def wish(one: dict[str, Any], place: list[int], goal: list[int]) -> tuple[str, d
 
 
 async def answer(one: ConnectedAgent) -> None:
-    """Tells whoever writes what one has heard. A language model could answer here."""
+    """Reply to each message with the agent's latest news. A language model could write the reply instead."""
     async for message in one.inbox():
         heard = (await one.client.rows("town", "people", one.id)).get(one.id, NEW)["news"]
-        with contextlib.suppress(ActionNotTaken):  # who wrote may have left
+        with contextlib.suppress(ActionNotTaken):  # the sender may have left
             await one.act("message.send", to=message.sender, body=f"They say: {heard}" if heard else "Good day!")
 
 
 async def arrive(one: ConnectedAgent, number: int) -> None:
-    """Brings somebody into the town and gives them a face, unless they have been here before."""
+    """Register an agent and give it an icon and a color, unless an earlier run has done so."""
     await one.register(*somewhere())
     if await one.client.value(f"object/{one.id}") is None:
         look = {"icon": FACES[number % len(FACES)], "color": COLORS[number % len(COLORS)]}
@@ -66,7 +66,7 @@ async def arrive(one: ConnectedAgent, number: int) -> None:
 
 
 async def live(folk: list[ConnectedAgent]) -> None:
-    """Lets half of the people act at each beat of the world: they rest while it is paused, and hurry with it."""
+    """Submit an action for about half of the agents at each beat, so that they pause and speed up with the world."""
     client, goals = folk[0].client, {one.id: somewhere() for one in folk}
     while True:
         async with contextlib.aclosing(folk[0].events(kind="step.beat")) as beats:
@@ -79,7 +79,7 @@ async def live(folk: list[ConnectedAgent]) -> None:
 
 
 async def main(connect: Callable[..., Any] = connect) -> None:
-    """Lets all arrive, live and answer."""
+    """Register the agents, then run their actions and message replies concurrently."""
     async with connect(agents=NAMES) as folk:
         if "town" not in (await folk[0].client.description())["modules"]:
             print(f"Waiting for the town rules, which are not deployed in this world yet: {START}", flush=True)

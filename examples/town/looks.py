@@ -1,17 +1,17 @@
-"""How the town looks on its page: fields, houses, talk and a dog. Its laws are in town.py, and need none of this."""
+"""Optional rules that draw the town in the web UI: fields, houses, speech and a dog. The game logic is in town.py."""
 
 from agentworld import agent, chance, emit, every_beat, on, on_event, rows
 
-LANDS = [("🌾", "goldenrod"), ("🌲", "seagreen"), ("🐑", "lightsteelblue")]  # as GOODS in town.py
-HOUSES = [(1, "⛺"), (2, "🏠"), (6, "🏡"), (50, "🏰")]  # from so many houses on
+LANDS = [("🌾", "goldenrod"), ("🌲", "seagreen"), ("🐑", "lightsteelblue")]  # in the order of GOODS in town.py
+HOUSES = [(1, "⛺"), (2, "🏠"), (6, "🏡"), (50, "🏰")]  # minimum number of houses for each icon
 
-shown = rows("map")  # the page draws the rows of a table with this name
+shown = rows("map")  # the web UI draws the rows of a table with this name
 people = rows("people", "town")
 
 
 @on("town.work")
 def till(state, action):
-    """Shows the land where somebody works, as a field of ten by ten."""
+    """Draw a 10 by 10 field where the agent works."""
     x, y = (at // 10 for at in agent(action.actor).position)
     icon, color = LANDS[x % len(LANDS)]
     field = {"position": [10 * x + 5, 10 * y + 5], "size": [10, 10], "icon": icon, "color": color, "label": ""}
@@ -20,7 +20,7 @@ def till(state, action):
 
 @on("town.build")
 def settle(state, action):
-    """Puts somebody's house on the plot where they first built, and lets it grow."""
+    """Draw the agent's house where it first built, and upgrade the icon as it builds more."""
     plot = [at // 5 * 5 + 3 for at in agent(action.actor).position]
     house = shown.setdefault(f"house/{action.actor}", {"position": plot, "label": "", "built": 0})
     house["built"] += 1
@@ -29,19 +29,19 @@ def settle(state, action):
 
 @on("town.tell")
 def talk(state, action):
-    """Shows what somebody tells, beside them."""
+    """Show the news next to the agent that tells it."""
     emit("looks.said", says=action.payload.get("news") or people.get(action.actor, {}).get("news", ""))
 
 
 @on_event("agent.left")
 def decay(state, event):
-    """Takes away the house of who leaves."""
+    """Remove the house of an agent that has left."""
     shown.pop(f"house/{event.payload['agent_id']}", None)
 
 
 @every_beat()
 def stray(state):
-    """Lets a dog run about the market."""
+    """Move a dog randomly around the market."""
     shown.setdefault("market", {"position": [30, 30], "icon": "🎪", "label": "Market"})
     dog = shown.setdefault("dog/rex", {"position": [32, 30], "icon": "🐕", "label": "Rex"})
     dog["position"] = [min(max(at + chance(5) - 3, 20), 40) for at in dog["position"]]

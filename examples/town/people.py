@@ -1,4 +1,4 @@
-"""People who live in the town by simple habits: ``python people.py [HOW MANY] [DAYS]``."""
+"""Run agents with a simple random strategy in the town: ``python people.py [COUNT] [DAYS]``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NEW = {"goods": {}, "news": "", "houses": 0}
 
 
 def habit(one: dict[str, Any], dice: random.Random, side: int) -> tuple[str, dict[str, Any]]:
-    """Returns what somebody does today: the kind of the action, and its fields."""
+    """Choose an agent's next action from its row in the ``people`` table. Return the action's kind and payload."""
     missing = [goods for goods in GOODS if not one["goods"].get(goods)]
     spare = [goods for goods in GOODS if one["goods"].get(goods, 0) > 1]
     if not missing:
@@ -37,11 +37,11 @@ def habit(one: dict[str, Any], dice: random.Random, side: int) -> tuple[str, dic
 
 
 async def live(connect: Callable[..., Any], count: int, days: int) -> AsyncIterator[dict[str, Any]]:
-    """Lets so many people act once a day, and yields after each day what they have."""
+    """Register ``count`` agents and submit one action per agent and day. Yield their rows after each day."""
     dice, side = random.Random(1), round(10 * count**0.5)
     async with connect(agent="mayor") as mayor:
         await mayor.register()
-        # A key may have many agents, and a connection takes the actions of all.
+        # Many agents can share one key and one connection.
         people = {
             name: Agent(mayor.agent.signer, world_id=mayor.agent.world_id, actor_id=name)
             for name in (f"p{number:05}" for number in range(count))
@@ -59,7 +59,7 @@ async def live(connect: Callable[..., Any], count: int, days: int) -> AsyncItera
 
 
 async def main(count: int = 100, days: int = 40) -> None:
-    """Prints now and then how the town grows."""
+    """Run the agents, and print the town's progress after each day."""
     began = time.monotonic()
     async for people in live(connect, count, days):
         houses = sum(one["houses"] for one in people.values())

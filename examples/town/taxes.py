@@ -1,4 +1,4 @@
-"""What a tax does to the town: the same people in three futures. ``python taxes.py [HOW MANY] [DAYS]``."""
+"""Compare three tax rates in forks of the same town: ``python taxes.py [COUNT] [DAYS]``."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ RULES = Path(__file__).with_name("town.py")
 
 
 async def season(world: World, count: int, days: int) -> dict[str, int]:
-    """Lets people live in a world of this program, and returns what has become of them."""
+    """Run the agents in an in-process world, and return the number of houses and the distribution of gold."""
     async for _ in live(world.connect, count, days):
-        world.step(ms=1_000)  # time passes only so, and lets the collector visit the next twenty
+        world.step(ms=1_000)  # advance the clock by one beat, which taxes the next twenty people
     people = world.rows("town", "people").values()
     gold, houses = sorted(one["gold"] for one in people), sum(one["houses"] for one in people)
     return {"houses": houses, "poorest": gold[0], "median": gold[len(gold) // 2], "richest": gold[-1]}
 
 
 async def main(count: int = 100, days: int = 40) -> None:
-    """Prints what there is after a while, and then with one tax and another."""
+    """Run the town for a while, then fork it for each tax rate and print the results."""
     world = World([RULES], strict=True)  # a rule that fails ends the experiment, also in the forks
     print("now:", await season(world, count, days // 2))
     for tax in (0, 10, 50):

@@ -1,15 +1,15 @@
-"""A lake that everybody may fish in. It renews itself, unless too little is left."""
+"""A shared lake in which any agent can fish. The stock regrows unless it is overfished."""
 
 from agentworld import emit, every_beat, on, refuse, start
 
-ROOM = 10_000  # so many fish the lake can feed
+ROOM = 10_000  # maximum number of fish in the lake
 
 start({"fish": ROOM, "caught": {}})
 
 
 @on("lake.fish")
 def fish(lake, action):
-    """Gives a boat its catch, and returns how much that is."""
+    """Casts 1 to 10 nets, and returns the number of fish caught."""
     nets = action.payload["nets"]
     if type(nets) is not int or not 1 <= nets <= 10:
         refuse("a boat has 1 to 10 nets")
@@ -24,5 +24,5 @@ def fish(lake, action):
 
 @every_beat()
 def renew(lake):
-    """Lets the fish multiply: fastest in a lake that is half full."""
+    """Grow the stock. Growth is fastest when the lake is half full."""
     lake["fish"] += lake["fish"] * (ROOM - lake["fish"]) // (8 * ROOM)
