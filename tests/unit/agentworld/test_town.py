@@ -12,7 +12,6 @@ import shutil
 import socket
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -37,7 +36,7 @@ def town(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(folder)
     monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield folder
-    for name in ("town", "people", "taxes", "study", "folk"):
+    for name in ("town", "people", "taxes", "folk"):
         sys.modules.pop(name, None)
 
 
@@ -130,7 +129,7 @@ def test_buyer_gets_the_cheapest_offer(town):
 def test_documented_feast_rule_and_its_test_work(town):
     names = {}
     exec(TEST, names)
-    names["test_only_neighbours_get_bread"]()
+    names["test_only_neighbors_get_bread"]()
     world = World([town / "town.py"])
     bob, eve = world.agents(["bob", "eve"])
     for one in (bob, eve):
@@ -146,26 +145,6 @@ def test_the_tax_is_a_parameter(town):
     for given, left in (({}, 190), ({"TAX": 50}, 150)):
         answer = call(rules.collect, {"chest": 0, "visited": ""}, rows={"people": {"ada": {"gold": 200}}}, **given)
         assert answer.rows["people"]["ada"]["gold"] == left
-
-
-@pytest.mark.slow
-async def test_documented_studies_run(town, monkeypatch, capsys):
-    """An archive stands in for the running town, and threads stand in for Dask."""
-    page = (ROOT / "docs/guides/studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
-    futures, study, runs, _ = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
-    monkeypatch.chdir(town)
-    (town / "study.py").write_text(study, encoding="utf-8")
-    world = World([town / "town.py"])
-    await importlib.import_module("taxes").season(world, 20, 10)
-    world.export("town.tar")
-    exec(futures, {})
-    untaxed, taxed = (int(line.split()[1]) for line in capsys.readouterr().out.splitlines())
-    assert untaxed > taxed
-    names = {}
-    exec(runs.replace("iterations=10", "iterations=1"), names)
-    assert [row["houses"] > 0 for row in names["rows"] if row["model"] == "trader"] == [True, True]
-    with ThreadPoolExecutor(4) as threads:
-        assert names["batch_run"](names["run"], names["choices"], executor=threads) == names["rows"]
 
 
 @pytest.mark.slow

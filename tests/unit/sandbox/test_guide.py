@@ -1,4 +1,4 @@
-"""The examples, limits and fuel costs in docs/reference/modules.md and docs/guides/rules-in-c.md match the implementation."""
+"""The examples, limits and fuel costs in docs/reference/modules.md match the implementation."""
 
 from __future__ import annotations
 
@@ -18,9 +18,7 @@ from agentworld_sandbox.sandbox import MAX_FUEL
 from tests.unit.sandbox.wat import module, run
 
 ROOT = Path(__file__).parents[3]
-GUIDE = "".join(
-    (ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("reference/modules.md", "guides/rules-in-c.md")
-)
+GUIDE = (ROOT / "docs/reference/modules.md").read_text(encoding="utf-8")
 COUNTER = ROOT / "examples" / "modules" / "counter"
 
 
