@@ -186,7 +186,10 @@ def _comparable_parts(output: dict[str, Any], call_input: dict[str, Any]) -> dic
 
 
 def _first_difference(name: str, native: Any, sandboxed: Any) -> str:
-    """Describe the first nested value that differs between CPython and MicroPython, or return an empty string."""
+    """Describe the first nested value that differs between CPython and MicroPython, or return an empty string.
+
+    If two lists differ only in their order, the result names the usual cause instead: iteration over a set.
+    """
     if repr(native) == repr(sandboxed):  # == would treat 0 and False as equal, also inside lists
         return ""
     if isinstance(native, dict) and isinstance(sandboxed, dict) and native.keys() == sandboxed.keys():

@@ -137,7 +137,8 @@ class _Toolset:
         """Translate a tool call back to the tool name and the arguments that the world declares.
 
         Published names can differ from these, because model providers restrict them. Both are accepted, because clients
-        of version 0.1.0 send the declared names. Raises ActionNotTaken for an unknown tool or invalid arguments.
+        of version 0.1.0 send the declared names. Raises ActionNotTaken for an unknown tool, or for invalid arguments of
+        a built-in tool. The payload of an action is validated later, when it is submitted.
         """
         name = self._declared_names.get(tool, tool)
         if name not in self.declared:
@@ -146,7 +147,6 @@ class _Toolset:
             )
         kind, schema = self.declared[name]
         arguments = self.schemas[name].decode(arguments)
-        # Only built-in tools are validated here. The payload of an action is validated when it is submitted.
         if not kind and (reason := refusal(name, schema, arguments)):
             raise ActionNotTaken("invalid_field", reason)
         return name, arguments

@@ -116,5 +116,8 @@ class RestoreBucket(BucketReader):
     field = "spec.restore.from"
 
     def configured_source(self) -> RestoreSpec:
-        """Return the bucket from which the world was restored, with the last height that belongs to this world."""
+        """Return the bucket from which the world was restored, with the last height that belongs to this world.
+
+        The result is an empty RestoreSpec if the world was never restored.
+        """
         return self.settings.content.restored or RestoreSpec()
