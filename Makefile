@@ -219,7 +219,7 @@ old-sqlite: ## Install the oldest supported SQLite for the tests, if micromamba 
 	@hack/old-sqlite
 
 .PHONY: screenshot
-screenshot: setup ## Take the README's screenshot again; needs Chromium
+screenshot: setup ## Take the screenshots of the README and the manual again; needs Chromium
 	@$(BIN)/python hack/screenshot
 
 .PHONY: lock
