@@ -1,6 +1,6 @@
-/* clock: a reducer. It is called when time passes, and counts the beats of the world.
+/* clock: a reducer that counts beats, the periodic timer events of a world.
  *
- * State: [beats, number of the last one].
+ * State: [beat count, number of the last beat].
  */
 #include "../sdk/agentworld.h"
 

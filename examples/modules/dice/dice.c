@@ -1,9 +1,9 @@
-/* dice: agents bet on a number from 1 to 6, and at the next beat of the world one is thrown for all of them.
+/* dice: agents bet on a number from 1 to 6. At the next beat, one roll of a die decides all bets.
  *
- * So nobody who bets can know or choose the number. The same in TypeScript is ../typescript/dice.ts; both give the same
- * bytes.
+ * The delay prevents agents from predicting or choosing the number. ../typescript/dice.ts is the AssemblyScript version,
+ * and produces identical output.
  *
- * dice.bet {"on": 3}     one bet of each agent; the receipt has how many bets wait
+ * dice.bet {"on": 3}     places a bet, one per agent, and returns the number of pending bets
  *
  * State: [[agent, number], ...]. Emits dice.thrown {number, winners}.
  */

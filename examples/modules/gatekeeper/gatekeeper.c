@@ -1,7 +1,7 @@
-/* gatekeeper: a rule. It is asked before an action is taken, and refuses it or answers with one rule.decision:
+/* gatekeeper: a rule that runs before an action is accepted. It refuses the action or emits one rule.decision:
  *
- * - agent.move costs 1 electricity; a place beyond the border is turned into the nearest one inside of it.
- * - message.send costs 1 data for every 64 bytes begun; a body that is no text or has more than 280 bytes is refused.
+ * - agent.move costs 1 electricity. A destination beyond the border is replaced with the nearest position inside it.
+ * - message.send costs 1 data per 64 bytes, rounded up. A body that is not text or exceeds 280 bytes is refused.
  * - object.create costs 5 hardware.
  * - Everything else is allowed and costs nothing.
  */
@@ -13,10 +13,10 @@
 typedef struct {
   aw_span verdict;
   aw_span notes;
-  aw_span resource; /* what it costs: empty for nothing */
+  aw_span resource; /* the resource to charge; empty if the action is free */
   int64_t amount;
-  aw_span payload; /* of the action to take instead, for the verdict modify */
-  aw_span refusal; /* why the action is refused; empty for one that is not */
+  aw_span payload; /* the replacement payload, for the verdict "modify" */
+  aw_span refusal; /* the reason for refusing the action; empty if it is allowed */
 } decision;
 
 static int64_t inside(int64_t value) { return value < -BORDER ? -BORDER : value > BORDER ? BORDER : value; }

@@ -1,14 +1,14 @@
 /* lake: the rules of lake.py in C. Both give the same state, events and results.
  *
- * lake.fish {"nets": 3}     the receipt has the catch
+ * lake.fish {"nets": 3}     returns the number of fish caught
  *
  * State: {"fish": n, "caught": {agent: n, ...}}. Emits lake.caught {fish, left, agent}.
  */
 #include "../sdk/agentworld.h"
 
-#define ROOM 10000 /* so many fish the lake can feed */
+#define ROOM 10000 /* the maximum number of fish in the lake */
 
-/* Writes the state with what one more agent has caught, in the order of deterministic CBOR: shorter keys first. */
+/* Writes the state, adding `catch` to the agent's total. Deterministic CBOR requires sorted keys, shortest first. */
 static void keep(aw_output *output, int64_t fish, aw_span caught, aw_span agent, int64_t catch) {
   aw_reader r = aw_read(caught), found;
   uint32_t agents = caught.size ? aw_map(&r) : 0;

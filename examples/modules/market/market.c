@@ -1,16 +1,16 @@
-/* market: an economy of agents. Whoever joins gets coins and goods, and trades one for the other by orders.
+/* market: an order book. Agents receive coins and goods when they join, and trade them by placing orders.
  *
- * market.join {}                     an account with START_COINS and START_GOODS
+ * market.join {}                     creates an account with START_COINS and START_GOODS
  * market.sell {"amount", "price"}    sells up to `amount` for at least `price` each
  * market.buy {"amount", "price"}     buys up to `amount` for at most `price` each
- * market.cancel {"order"}            takes an order back, by the name that the others answer with
+ * market.cancel {"order"}            cancels an order, by the name that market.sell or market.buy returned
  *
- * An order is matched with the best ones of the other side, the older first at one price, each at the price of the one
- * that was there. What is left waits. What an order may need is set aside when it is placed, so that every trade can be
- * settled, and no coin and no good is ever made or lost by trading.
+ * A new order is matched with the opposite side by best price, and then by age. Each trade uses the price of the existing
+ * order. The remainder stays in the book, unless the order reached MAX_TRADES. Placing an order reserves its coins or
+ * goods, so every trade can be settled, and trading never creates or destroys coins or goods.
  *
  * Rows: accounts/AGENT {coins, goods}, sells/PRICE/NUMBER and buys/PRICE/NUMBER {agent, price, amount}. The state counts
- * the orders. Emits market.joined, market.ordered, market.traded, market.cancelled. What cannot be done is refused.
+ * the orders. Emits market.joined, market.ordered, market.traded, market.cancelled. Invalid actions are refused.
  */
 #include "../sdk/agentworld.h"
 
@@ -18,10 +18,10 @@
 #define START_GOODS 100
 #define MOST 1000000
 #define LAST_NUMBER 999999999999
-#define MAX_TRADES 32 /* of one order; each is an event */
+#define MAX_TRADES 32 /* per order, because each trade emits an event */
 
 typedef struct {
-  aw_span name; /* its row */
+  aw_span name; /* the name of the account's row */
   int64_t coins, goods;
 } account;
 
@@ -60,7 +60,7 @@ static bool read_order(aw_span name, aw_span row, order *found) {
 
 static void save_order(const order *one) {
   aw_writer *w = aw_put_row(&output, one->name);
-  if (!one->amount) return; /* so the row is gone */
+  if (!one->amount) return; /* writing nothing deletes the row */
   aw_put_map(w, 3);
   aw_put_text(w, AW_TEXT("agent"));
   aw_put_text(w, one->agent);
@@ -96,7 +96,7 @@ static void trade(order *mine, account *me, order *other) {
     them.goods += amount;
   } else {
     me->goods += amount;
-    me->coins += amount * mine->price - coins; /* what was set aside beyond the price that is paid */
+    me->coins += amount * mine->price - coins; /* refund the coins reserved in excess of the price paid */
     them.coins += coins;
   }
   save(&them);
@@ -124,8 +124,8 @@ static void give_back(account *owner, const order *what) {
     owner->coins += what->amount * what->price;
 }
 
-/* Counts the order, and returns its name: so the best ones come first, the older first at one price, when sells are read
- * upwards and buys downwards. */
+/* Increments the order counter and returns the order's name. Reading sells in ascending order and buys in descending
+ * order gives the best price first, and the oldest order first within a price. */
 static aw_span name_of(const order *mine, aw_span state) {
   aw_reader r = aw_read(state);
   int64_t number = state.size ? aw_int(&r) + 1 : 1;
@@ -155,7 +155,7 @@ static void place(const aw_input *input, bool sells) {
   int trades = 0;
   while (mine.amount && trades < MAX_TRADES && aw_next(&offers, &key, &row)) {
     if (!read_order(aw_join(table, key), row, &other)) aw_fail("a row is no order");
-    if (aw_same(other.agent, mine.agent)) continue; /* nobody trades with themselves */
+    if (aw_same(other.agent, mine.agent)) continue; /* skip the agent's own orders */
     trade(&mine, &me, &other);
     trades++;
   }

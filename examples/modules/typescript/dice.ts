@@ -1,6 +1,6 @@
-// dice: agents bet on a number from 1 to 6, and at the next beat of the world one is thrown for all of them.
+// dice: agents bet on a number from 1 to 6. At the next beat, one roll of a die decides all bets.
 //
-// So nobody who bets can know or choose the number. The same in C is ../dice/dice.c; both give the same bytes.
+// The delay prevents agents from predicting or choosing the number. ../dice/dice.c produces identical output in C.
 
 import { Call, int, list, map, text } from "./agentworld";
 export { alloc, failure } from "./agentworld";

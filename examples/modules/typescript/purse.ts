@@ -1,9 +1,9 @@
-// purse: everybody has coins, gives them to who is near, and can ask who has most.
+// purse: every agent has coins, can pay nearby agents, and can list the richest agents.
 //
 // purse.pay {"to", "amount"}   gives coins to an agent at most 5 steps away
-// purse.richest {}             answers with the ten who have most, of those who ever paid or were paid
+// purse.richest {}             returns the ten richest agents that have sent or received a payment
 //
-// Rows: coins/AGENT has how many; order/COINS/AGENT has them in this order.
+// Rows: coins/AGENT stores the balance, and order/COINS/AGENT is an index sorted by balance.
 
 import { Call, digits, int, list, NULL, text } from "./agentworld";
 export { alloc, failure } from "./agentworld";
