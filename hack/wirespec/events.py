@@ -96,28 +96,6 @@ EVENT_DESCRIPTIONS = {
     "capability.revoked": "A capability was revoked.",
     "policy.set": "The policy rules for effects were replaced.",
 }
-REFUSAL_DESCRIPTIONS = {
-    "already_exists": "The agent is already registered, or the object already exists.",
-    "already_settled": "The effect already has a receipt.",
-    "denied": "A rule in a module does not allow the action.",
-    "expired": "The effect has expired, and no longer accepts a receipt.",
-    "hash_mismatch": "A hash does not match the content that it refers to.",
-    "insufficient_resources": "The agent has fewer resources than the modules charge for the action.",
-    "invalid_field": "The payload is not valid for this kind of action.",
-    "invalid_signature": "The receipt of an effect does not have a valid signature of its key.",
-    "invalid_state": "The proposal is not in a state that allows this step.",
-    "mailbox_full": "The recipient's mailbox is full. This occurs only before protocol version 3.",
-    "nonce_used": "The [nonce](wire-format.md#nonces) is already used, or is too old for the agent's key.",
-    "not_found": "The agent, object, message, proposal or effect does not exist.",
-    "rule_failed": "A module that had to allow or deny the action has failed.",
-    "shadow_failed": "The proposal cannot be applied in its current form. Its dry-run report gives the reason.",
-    "stale_base": "Another proposal was applied after this proposal was created.",
-    "state_full": "The action would grow the state beyond its [maximum size](../operations/state-size.md).",
-    "too_large": "A value exceeds its size limit.",
-    "unauthorized": "The signing key does not have permission for this action.",
-    "unsupported": "Neither the kernel nor any module handles this kind of action.",
-    "wrong_world": "The receipt of an effect belongs to another world.",
-}
 # The placeholder that the page shows for each format field of a state key.
 _KEY_PLACEHOLDERS = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
 _MIN_ABBREVIATED_LENGTH = 32
@@ -135,11 +113,9 @@ def sections() -> dict[str, str]:
 
 
 def _refusal_rows() -> Iterator[tuple[str, str]]:
-    """Yield a table row for each refusal code. Exit unless exactly the kernel's codes have a description."""
-    if mismatched := {*REFUSAL_DESCRIPTIONS} ^ {*REFUSALS}:
-        raise SystemExit(f"hack/wirespec/events.py: missing or obsolete descriptions of {sorted(mismatched)}")
-    for code, meaning in REFUSAL_DESCRIPTIONS.items():
-        yield f"`{code}`", meaning
+    """Yield a table row for each refusal code."""
+    for code, meaning in REFUSALS.items():
+        yield f"`{code}`", f"{meaning[0].upper()}{meaning[1:]}."
 
 
 def _event_rows(examples: dict[str, WorldEvent]) -> Iterator[tuple[str, str, str]]:

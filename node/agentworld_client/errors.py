@@ -144,6 +144,7 @@ class VerificationFailed(AgentWorldError):
 
 # Validation of addresses, and errors for requests that get no response or an unexpected one.
 
+_HTTP_UNAUTHORIZED = 401
 _HTTP_TOO_LARGE = 413
 _HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
@@ -202,6 +203,11 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
         "retry_after_ms": retry_after_header_ms(headers),
         "remedy": _WRONG_ADDRESS_REMEDY,
     }
+    if status == _HTTP_UNAUTHORIZED:
+        document |= {
+            "message": f"HTTP {status} from {redacted_url}, which requires authentication",
+            "remedy": "check the URL and your credentials; for basic authentication, use https://USER:PASSWORD@HOST",
+        }
     if status == _HTTP_TOO_MANY_REQUESTS:
         document |= {"message": f"a proxy at {redacted_url} is rate limiting requests", "remedy": "try again later"}
     if status == _HTTP_TOO_LARGE:

@@ -247,7 +247,10 @@ def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:
     manifest: dict[str, Value] = {"wasm_hash": artifact, **given}
     if parse_manifest(manifest).wasm_hash != artifact:
         raise InvalidField(
-            f"does not match the hash of the code, {artifact}", field="manifest.wasm_hash", value=given["wasm_hash"]
+            f"does not match the hash of the code, {artifact}",
+            field="manifest.wasm_hash",
+            value=given["wasm_hash"],
+            remedy="if you have rebuilt the code, remove wasm_hash from the manifest",
         )
     return manifest
 

@@ -216,7 +216,7 @@ class Parameters:
     journal_events_per_segment: U64  #: number of events in a full journal segment
     snapshot_interval: U64  #: number of blocks between snapshots
     leaseless: bool  #: if true, the members propose round-robin and there is no sequencer lease
-    #: [protocol version](../operations/upgrades.md#protocol-versions), which defines the result of every action
+    #: [protocol version](protocol-versions.md), which defines the result of every action
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
     beat_ms: Annotated[U64, APPENDED] = 0

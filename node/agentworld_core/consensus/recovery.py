@@ -8,7 +8,7 @@ start, and signs nothing until it has enough reports:
 - If the record is missing or outdated, it needs the reports of all members, because a single member may hold a vote
   that it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
 
-"A validator without its votes" in docs/reference/consensus-protocol.md states the guarantee and its assumptions.
+"Vote recovery" in docs/reference/consensus-protocol.md states the guarantee and its assumptions.
 """
 
 from __future__ import annotations

@@ -400,13 +400,17 @@ def _diagnose_quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str
     if view.is_uniform():
         return (
             NO_QUORUM,
-            (f"{weight} of {view.total} validators are reachable, "
-            f"but a quorum needs {view.quorum} (unreachable: {missing})"),
+            (
+                f"{weight} of {view.total} validators are reachable, "
+                f"but a quorum needs {view.quorum} (unreachable: {missing})"
+            ),
         )
     return (
         NO_QUORUM,
-        (f"the reachable validators have weight {weight} of {view.total}, "
-        f"but a quorum needs {view.quorum} (unreachable: {missing})"),
+        (
+            f"the reachable validators have weight {weight} of {view.total}, "
+            f"but a quorum needs {view.quorum} (unreachable: {missing})"
+        ),
     )
 
 

@@ -90,9 +90,10 @@ class Draft:
         document = self.document
         if isinstance(document, Genesis):
             return f"the genesis of world {document.world_id}"
+        reason = printable("no reason given" if document.reason is None else document.reason)
         if isinstance(document, Directory):
-            return f"directory epoch {document.epoch} of world {document.world_id} ({printable(str(document.reason))})"
-        return f"the revocation of key {self.name_of(document.key_id)} ({printable(str(document.reason))})"
+            return f"directory epoch {document.epoch} of world {document.world_id} ({reason})"
+        return f"the revocation of key {self.name_of(document.key_id)} ({reason})"
 
     def name_of(self, key_id: str) -> str:
         """Format a key id for display, together with the key's name if it is known."""

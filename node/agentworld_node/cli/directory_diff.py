@@ -6,6 +6,9 @@ from agentworld_core.membership.directory import governance_of, quorum_weight
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.messages import Directory
 
+# These texts are part of the released JSON output, so only tables can use the current terms.
+_TABLE_TEXTS: dict[str | None, str] = {"rules of actions": "protocol version", "as before": "as in the genesis"}
+
 
 def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, str | None]]:
     """Return the properties that differ between two membership directories, each with its old and new value.
@@ -19,6 +22,11 @@ def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, st
         for name in sorted(before.keys() | after.keys())
         if before.get(name) != after.get(name)
     ]
+
+
+def difference_rows(differences: list[dict[str, str | None]]) -> list[list[str | None]]:
+    """Convert the result of ``diff_directories`` to table rows: property, old value and new value."""
+    return [[_TABLE_TEXTS.get(cell, cell) for cell in item.values()] for item in differences]
 
 
 def _flatten(directory: Directory) -> dict[str, str]:

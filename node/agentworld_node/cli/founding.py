@@ -91,10 +91,13 @@ def create_wait_reporter() -> Callable[[Draft], None]:
         directory = cast("Genesis", draft.document).directory
         keys, threshold = governance_keys(directory), directory.governance_threshold
         shortfall = draft.lacks()[0]
-        names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in shortfall.keys])
-        message = f"waiting for {shortfall.count} more of {names} to join"
+        parties = [party for party, key_id in keys.items() if key_id in [key.key_id for key in shortfall.keys]]
+        awaited = ", ".join(parties)
+        if shortfall.count < len(parties):
+            awaited = f"{shortfall.count} more of {awaited}"
+        message = f"waiting for {awaited} to join"
         if len(directory.signatures) >= threshold:
-            message = f"enough parties have joined; waiting for {shortfall.count} more of {names} to sign a second time"
+            message = f"enough parties have joined; waiting for {awaited} to sign a second time"
         if message not in printed:
             printed.append(message)
             print_note(message)

@@ -283,7 +283,7 @@ def _load_governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519S
         if data.get("key-id", b"").decode(errors="replace").strip() in needed_key_ids and "private.pem" in data:
             return Ed25519Signer.from_pem(data["private.pem"], field=f"Secret {secret['metadata']['name']}")
     raise Unauthorized(
-        f"{world} has no key whose signature {draft.title} still needs", remedy=f"it needs {draft.missing()}"
+        f"{world} has no key whose signature {draft.title} still needs", remedy=f"missing signatures: {draft.missing()}"
     )
 
 

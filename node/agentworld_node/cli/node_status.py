@@ -85,7 +85,8 @@ def _summarize_clocks(status: NodeStatus) -> str:
 
 
 def _summarize_revocations(status: NodeStatus) -> str:
-    return f"{len(status.revoked)} revoked keys, {describe_revocation_sync(status.reconciliation)}"
+    count = len(status.revoked)
+    return f"{count} revoked key{'' if count == 1 else 's'}, {describe_revocation_sync(status.reconciliation)}"
 
 
 def describe_revocation_sync(reconciliation: Reconciliation) -> str:

@@ -146,7 +146,12 @@ Port = Annotated[
 Detach = Annotated[bool, typer.Option("--detach", help="Run in the background. Stop the world with `agentworld down`.")]
 # Options for shared worlds.
 Threshold = Annotated[
-    int | None, typer.Option("--threshold", min=1, help="Number of parties that must sign. Default: a majority.")
+    int | None,
+    typer.Option(
+        "--threshold",
+        min=1,
+        help="Number of parties that must sign. A shared world requires at least 2. Default: a majority.",
+    ),
 ]
 CardArgument = typer.Argument(metavar="CARD", help="A party's card, as a file or as text.")
 

@@ -48,7 +48,7 @@ def proposed_answer(document: dict[str, Any], key: Path | None, gateway: str) ->
     def print_text() -> None:
         print_pairs("Done", [item for item in document.items() if item[0] != "warnings"])
         print_warnings(document.get("warnings", []))
-        print_next_command("shadow", document["proposal"], key=key, gateway=gateway)
+        print_next_command("dry-run", document["proposal"], key=key, gateway=gateway)
 
     return Answer(document, print_text)
 

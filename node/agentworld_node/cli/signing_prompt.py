@@ -23,7 +23,7 @@ from agentworld_core.membership.parties import address_scope_warnings, key_names
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.directory_diff import diff_directories
+from agentworld_node.cli.directory_diff import diff_directories, difference_rows
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, errors, print_rows, value_text
@@ -83,7 +83,7 @@ def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
     else:
         _print_changes([*_directory_rows(None, document.directory), *_genesis_rows(document)])
         signers = [draft.names.get(key_id) or draft.name_of(key_id) for key_id in draft.signer_key_ids]
-        _print(f"A listed party has not necessarily agreed. Valid signatures so far: {', '.join(signers) or 'none'}.")
+        _print(f"Only a signature proves that a party agrees. Valid signatures so far: {', '.join(signers) or 'none'}.")
         print_risks(document.directory)
     if sys.stdin.isatty() and not typer.confirm("Sign it?"):
         raise typer.Exit(FAILED)
@@ -135,7 +135,7 @@ def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | 
 
 def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
     """Return a row for each difference between two directories, including fields that ``directory diff`` omits."""
-    rows = [[item["what"], item["before"], item["after"]] for item in diff_directories(before, after)]
+    rows = difference_rows(diff_directories(before, after))
     if before is None:
         return rows
     roles_before = {member.member_id: member.roles for member in before.members}

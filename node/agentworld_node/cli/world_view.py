@@ -20,7 +20,7 @@ from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.output import console, print_pairs, rows_text
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import interfaces
-from agentworld_node.supervisor.status import RESPONSIVE_PHASES, WorldState, describe_changes
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, WorldState, describe_changes, phase_text
 from agentworld_node.util.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
@@ -128,7 +128,7 @@ def headline(state: WorldState) -> str:
 
 def world_table(state: WorldState) -> Group:
     """Return a world's headline with a table of its nodes, and a table of the other parties' validators if any."""
-    title = Text(f"World {state.world}: {state.phase.lower()}, {headline(state)}", style="bold")
+    title = Text(f"World {state.world}: {phase_text(state.phase)}, {headline(state)}", style="bold")
     rows = [
         (
             node.node_id,
@@ -194,10 +194,8 @@ def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
             console.print(line, style="bright_white on black", no_wrap=True)
     if qr_code and "fingerprint" in links:
         console.print(
-            (
-                "Browsers show a one-time warning because the certificate is self-signed."
-                " Its SHA-256 fingerprint is shown above."
-            )
+            "Browsers show a one-time warning because the certificate is self-signed."
+            " Its SHA-256 fingerprint is shown above."
         )
         _print_addresses(urlsplit(links["play"]).hostname)
 

@@ -1,7 +1,7 @@
 """Obtain the genesis of a shared world, by signing it together with the other founders or by fetching it from a node.
 
 The hash of a genesis covers its signatures, so two differently signed copies would be two worlds. All signatures are
-therefore collected by one party, the one that runs ``agentworld found``. The other founders repeatedly fetch its draft
+therefore collected by one party, the one that runs ``agentworld bootstrap``. The other founders keep fetching its draft
 and send back their signatures.
 
 The nodes of a running world respond to the same request with their genesis, which is how later parties obtain it. No

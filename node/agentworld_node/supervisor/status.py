@@ -6,6 +6,7 @@ The dataclasses are serialized to JSON by field name, so their fields are a rele
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -179,6 +180,11 @@ def known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:
     return {name: tuple(item) if isinstance(item, list) else item for name, item in data.items() if name in names}
 
 
+def phase_text(phase: str) -> str:
+    """Return a phase as lower-case words, such as "no quorum" for ``NoQuorum``."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", phase).lower()
+
+
 def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     """Return a line of text for each notable change between two statuses of a world. New block heights are left out."""
     lines: list[str] = []
@@ -212,7 +218,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     if before.stalled and not after.stalled:
         lines.append("the world is no longer stalled")
     if after.phase != before.phase:
-        lines.append(f"world {after.world}: {after.phase.lower()}")
+        lines.append(f"world {after.world}: {phase_text(after.phase)}")
     return lines
 
 

@@ -72,9 +72,7 @@ def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -
     yield from _invalid_events(before, status)
     old_member, new_member = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
     if new_member == TRUE and old_member != TRUE:
-        yield EventRecord(
-            reasons.VALIDATOR_JOINED, f"{name} is now in the membership directory (epoch {epoch})"
-        )
+        yield EventRecord(reasons.VALIDATOR_JOINED, f"{name} is now in the membership directory (epoch {epoch})")
     if new_member == FALSE and old_member == TRUE:
         yield EventRecord(reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
     known_hashes = [row.get("hash") for row in before.get("evidence") or []]

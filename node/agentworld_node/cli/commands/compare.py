@@ -192,7 +192,9 @@ def _print_fork_comparison(
         action = diverging_action.as_dict()
         description = f"{action['actor_id']} {action['kind']} {value_text(action['payload'], limit=66)}"
         pairs.append((f"next in {name}", f"height {action['height']}: {description}: {outcome_text(action)}"))
-    print_pairs("The forks diverge" if comparison.parted else "The forks are identical so far", pairs)
+    print_pairs(
+        "The forks diverge" if comparison.parted else "The forks have the same actions and results so far", pairs
+    )
     _print_outcome(outcome, titles)
 
 

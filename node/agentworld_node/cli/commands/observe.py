@@ -115,7 +115,7 @@ def _print_report(world: str, report: SyncReport) -> None:
             ("height", report.head["height"]),
             ("block", report.head["block_hash"]),
             ("state root", report.state_root),
-            ("signed by", f"{report.head['signers']} validators"),
+            ("signed by", f"{report.head['signers']} validator{'' if report.head['signers'] == 1 else 's'}"),
             ("heads", heads),
         ],
     )

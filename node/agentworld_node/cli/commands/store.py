@@ -108,7 +108,10 @@ async def repair(
         repaired = [
             (name if name in NON_BLOB_COUNTERS else f"from {name}", count) for name, count in report.mended.items()
         ]
-        print_pairs("Repaired", repaired or [("nothing", 0)])
+        if repaired:
+            print_pairs("Repaired", repaired)
+        else:
+            console.print("nothing was repaired")
         for note in report.notes:
             console.print(f"[yellow]note[/] {escape(note)}")
         _print_check_report(report.after, data)
