@@ -173,7 +173,7 @@ class ManifestRecord(Record):
 
     @property
     def hash(self) -> str:
-        """The hash of the version and the content, which a proposal names as its base."""
+        """The hash of the version and content of the world's manifest. A proposal names it as its base."""
         return manifest_hash(self.version, self.content)
 
 
