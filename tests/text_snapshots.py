@@ -27,6 +27,7 @@ VOLATILE_VALUES = (
     (re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?(\.\d+)?(Z|\+00:00| UTC)?"), "<time>"),
     (re.compile(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"), "<uid>"),
     (re.compile(r"\b([0-9a-f]{12,}|(?=\d*[a-f])[0-9a-f]{8,}|[0-9a-f]{8,}(?=…))\b"), "<hex>"),
+    (re.compile(r"\b[0-9a-f]{2}/<hex>"), "<object name>"),
     (re.compile(r"\b12D3Koo\w+"), "<peer id>"),
     (re.compile(r"(?<=[:/])[1-6]\d{4}\b"), "<port>"),
 )

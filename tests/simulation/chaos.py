@@ -149,7 +149,7 @@ class Chaos:
         node.disk.slow_until = self.kernel.now + self.rng.choice((2000, 6000))
         self.kernel.note(node.end, "disk slow", f"until {node.disk.slow_until}")
 
-    # Lost disks, within the assumptions of "A validator without its votes" in docs/reference/consensus-protocol.md
+    # Lost disks, within the assumptions of "Vote recovery" in docs/reference/consensus-protocol.md
 
     def _lost_disk(self) -> None:
         if (node := self._dispensable_node()) is not None:

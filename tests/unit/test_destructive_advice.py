@@ -23,11 +23,11 @@ CASES = {
         "operator/test_stranded_volumes.py",
         "test_deleting_the_volume_of_the_only_validator_is_never_suggested",
     ),
-    "To have it done anyway": (
+    "To force the removal, annotate": (
         "operator/test_membership.py",
         "test_refused_removal_is_reported_with_a_remedy",
     ),
-    "of the World forces it": (
+    "to force the removal, set the annotation": (
         "node/supervisor/test_desired.py",
         "test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced",
     ),
@@ -43,7 +43,7 @@ CASES = {
         "operator/test_membership.py",
         "test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported",
     ),
-    "then put it back: printf": (
+    "then upload the file: printf": (
         "operator/test_offline_governance.py",
         "test_signatures_on_separate_copies_of_a_directory_are_merged",
     ),
@@ -55,7 +55,7 @@ CASES = {
         "operator/test_restore_spec.py",
         "test_restore_is_refused_if_other_keys_were_already_generated",
     ),
-    "Copy what is on it": (
+    "Copy the data from the volume": (
         "operator/test_rollout.py",
         "test_only_validator_is_not_replaced_while_its_claim_is_terminating",
     ),
@@ -63,7 +63,7 @@ CASES = {
         "operator/test_rollout.py",
         "test_only_validator_is_not_replaced_while_its_claim_is_terminating",
     ),
-    "make it, or delete this": (
+    "Create it, or delete this": (
         "operator/test_world.py",
         "test_validator_without_a_world_reports_world_missing",
     ),
@@ -98,15 +98,20 @@ HARMLESS = (
     "Cannot overwrite attribute",  # Python's own wording, about a class
     "cannot delete field",
     "manifest at {len(self.changes.patch)}",
-    "delete its past and its keys",  # help of a command that asks for confirmation
-    "delete the past of the world that this command made",
-    "--fresh begins again",  # about a scratch world, and the flag's name states its effect
-    "leave --fresh out",
-    "the world was reset while it started",
+    "will be reset.",  # a confirmation prompt
+    "which one party cannot reset",
+    "cannot reset the world at",
+    "List, replay and delete",  # the help of `dead-letters`
+    "the dead letters to delete must be selected",
+    "global variables are reset",
+    "delete the history of the world that this command created",
+    "--fresh to start over",  # about a scratch world, and the flag's name states its effect
+    "omit --fresh",
+    "the world was reset during startup",
     "delete %s %s/%s",  # the operator's log
     "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
     "Kubernetes would delete them again",
-    "docs/operations/managing-worlds.md says how to delete the former one",
+    "docs/operations/managing-worlds.md for how to delete the old world",
     "--force-reinstall",
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",
@@ -141,5 +146,5 @@ def test_every_destructive_advice_is_listed_with_a_test_or_as_harmless() -> None
     ]
     known = (*CASES, *HARMLESS)
     new = [f"{path}: {text}" for path, text in found if not any(part in text for part in known)]
-    assert new == [], "work out when nothing is lost by it, give it only then, and name the test of that in CASES"
-    assert [part for part in known if not any(part in text for _, text in found)] == [], "these are told no more"
+    assert new == [], "give this advice only when it loses no data, and add the test that shows this to CASES"
+    assert [part for part in known if not any(part in text for _, text in found)] == [], "no message contains these"

@@ -107,7 +107,9 @@ def test_compare_does_not_present_a_rekeyed_root_as_the_sources_root(archive, tm
     assert f"height 4, {ROOT_LABEL}" not in said
 
 
-def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(archive, tmp_path, monkeypatch):
+def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(
+    archive, tmp_path, monkeypatch, text_snapshot
+):
     real = worlds.read_state(str(archive), height=4, genesis_hash=None, bucket=False, region="")
     other = World(COUNTER, name="aurora")
     for _ in range(4):
@@ -119,7 +121,8 @@ def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(arch
     )
     World.from_source(archive).export(tmp_path / "forged.tar")
     result = invoke("compare", tmp_path / "forged.tar", "--source", archive)
-    assert (result.exit_code, forged.state_root in result.stderr, real.state_root in result.stderr) == (4, True, True)
+    assert (result.exit_code, real.state_root in result.stderr) == (4, True)
+    assert result.stderr == text_snapshot
     monkeypatch.undo()
     World.from_source(archive).export(tmp_path / "true.tar")
     assert invoke("compare", tmp_path / "forged.tar", "--source", tmp_path / "true.tar").exit_code == 4

@@ -468,6 +468,16 @@ class TestSubmitting:
                 await client.submit(large)
             assert str(caught.value) == text_snapshot
 
+    async def test_an_authenticating_proxy_is_reported_without_the_password(self) -> None:
+        async with (
+            scripted(web.Response(status=401, text="Authorization Required")) as gateway,
+            GatewayClient(gateway.url.replace("//", "//ada:sesame@")) as client,
+        ):
+            with pytest.raises(GatewayError, match="credentials") as caught:
+                await client.status()
+        assert caught.value.code == "not_a_gateway"
+        assert "sesame" not in str(caught.value)
+
     async def test_earlier_receipts_are_kept_when_a_later_request_fails(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 2)
         answers = (results_of(*ACTIONS[:2]), hang_up)

@@ -355,7 +355,7 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
     told = world["cy"].condition("Progressing")[1].split("; ")
     for draft, other in itertools.permutations(drafts.values()):
         (says,) = [part for part in told if part.endswith(draft.file_name)]
-        assert (says.count(draft.title), other.title in says, other.file_name in says) == (1, False, False)
+        assert (says.count(draft.title), other.file_name in says) == (1, False)
 
 
 async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(

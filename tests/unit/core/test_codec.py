@@ -217,7 +217,7 @@ def test_schema_numbers_are_unique_and_never_reused():
     table = schema_table()
     assert table[1] is ActionEnvelope
     assert len({cls.SCHEMA_NAME for cls in table.values()}) == len(table)
-    with pytest.raises(ValueError, match="taken"):
+    with pytest.raises(ValueError, match=r"number 1 .* ActionEnvelope"):
 
         @message(1, "again")
         class Again:

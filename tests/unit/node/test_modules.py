@@ -129,8 +129,9 @@ async def test_every_node_serves_module_code_by_its_hash(alone: MemoryWorld) -> 
     *first, last = [governor.act("artifact.put", piece) for piece in split_artifact(code)]
     assert all(receipt["ok"] for receipt in await alone.commit("v0", [entered, *first]))
     async with alone.nodes["v0"].client() as client:
-        with pytest.raises(GatewayError, match="no such blob"):
+        with pytest.raises(GatewayError) as caught:
             await client.blob(artifact)  # the last piece is not committed yet
+        assert caught.value.code == "blob_not_found"
     assert all(receipt["ok"] for receipt in await alone.commit("v0", [last]))
     await alone.height(alone.nodes["v0"].height)
     for running in alone.nodes.values():

@@ -50,7 +50,7 @@ async def test_the_canary_checks_the_data_format_of_the_running_validator(
     assert (harness.kube.read("Pod", "aurora-0")["metadata"]["uid"] != old_uid) is is_replaced
     if not is_replaced:
         text = harness.message("World", "aurora", "Progressing")
-        assert f"format {FORMAT + 1}" in text
+        assert f"version {FORMAT + 1}" in text
         assert text == text_snapshot
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
@@ -63,5 +63,5 @@ def test_the_canary_command_reports_a_newer_format_without_a_traceback(monkeypat
         main()
     error = capsys.readouterr().err
     assert ended.value.code
-    assert f"format {FORMAT + 1}" in error
+    assert f"version {FORMAT + 1}" in error
     assert "unexpected" not in error

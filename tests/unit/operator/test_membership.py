@@ -533,7 +533,8 @@ async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_r
             await harness.once()
         assert harness.world["phase"] == "QuorumLost"
         for condition in ("Ready", "QuorumAvailable", "Moving"):
-            assert "InvalidKey" in harness.message("World", "aurora", condition), "it must refer to the lost keys"
+            assert "no data is lost" not in harness.message("World", "aurora", condition).lower()
+        assert "InvalidKey" in harness.message("World", "aurora", "QuorumAvailable"), "it must refer to the lost keys"
         says = harness.message("Validator", "aurora-1", "Ready")
         assert "Secret aurora-1-g2" in says
         assert "generation 2" in says

@@ -247,7 +247,7 @@ async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot:
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     assert (await RolloutRecorder(harness).settle(passes=8)).fewest == 4
     text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-0.canary" in text
+    assert any(f"{name}.canary" in text for name in NAMES)
     assert text == text_snapshot
 
 

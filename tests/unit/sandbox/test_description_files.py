@@ -75,7 +75,7 @@ def test_a_description_applies_to_kinds_matched_by_a_pattern_but_not_to_governan
         ({"action": {}}, "p.action: is not known here; use about, actions, events, rows"),
         ({"rows": "coins"}, "p.rows: must be a list, each text"),
         ({"events": {"Paid": {}}}, "p.events.Paid: must be a kind"),
-        ({"actions": {"purse.py": {}}}, "its manifest names purse.pay, purse.richest"),
+        ({"actions": {"purse.py": {}}}, ": purse.pay, purse.richest"),
         ({"actions": {"purse.pay": {"required": ["to"]}}}, "p.actions.purse.pay.required: is none of the properties"),
         (pay("string"), "p.actions.purse.pay.properties.to: must be an object"),
         (pay({"type": "integer", "minimum": 3, "maximum": 2}), "to.maximum: must be at least 3"),

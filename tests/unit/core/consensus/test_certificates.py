@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -195,5 +196,6 @@ def test_certificate_one_weight_short_of_the_quorum_is_rejected(
     with pytest.raises(Unauthorized) as caught:
         check_certificate(certificate(*short), weights)
     needed = 5 if fault_model == BYZANTINE else 4
-    assert (caught.value.field, caught.value.message) == ("votes", f"needs weight {needed}, has {needed - 1}")
+    assert caught.value.field == "votes"
+    assert re.findall(r"\d+", caught.value.message) == [str(needed - 1), str(needed)]
     check_certificate(certificate(*enough), weights)

@@ -54,14 +54,15 @@ def test_member_that_is_no_longer_desired_is_removed() -> None:
     assert apply(FOUR, plan_members(wanted(*FOUR.members[:3]), FOUR, None)) == ["a", "b", "c"]
 
 
-def test_large_removal_proceeds_in_steps_until_it_needs_force() -> None:
+def test_large_removal_proceeds_in_steps_until_it_needs_force(text_snapshot: SnapshotAssertion) -> None:
     two, three = wanted(*FOUR.members[:2]), dataclasses.replace(FOUR, members=FOUR.members[:3])
     assert apply(FOUR, plan_members(two, FOUR, None, present="abcd")) == ["a", "b", "c"]
     assert apply(FOUR, plan_members(two, FOUR, None, present="abd")) == ["a", "b", "d"], "first who is away"
     step = plan_members(two, three, None, present="abc")
     assert isinstance(step, RefusedChange)
     assert (step.reason, step.names) == ("TooManyLeaving", ("c",))
-    assert step.message.endswith("keep c, or force it")
+    assert "keep c," in step.message
+    assert step.message == text_snapshot
     assert apply(FOUR, plan_members(two, FOUR, None, force=True)) == ["a", "b"]
 
 
@@ -81,7 +82,7 @@ def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum(text_sna
     assert isinstance(step, RefusedChange)
     assert (step.reason, step.names) == ("OthersAway", ("d",))
     assert step.is_removal
-    assert "3 of 3" in step.message
+    assert "3 out of 3" in step.message
     assert [step.what, step.message] == text_snapshot
     assert apply(FOUR, plan_members(three, FOUR, None, force=True)) == ["a", "b", "c"]
     away = wanted(*(member for member in FOUR.members if member.member_id != "b"))
@@ -100,7 +101,7 @@ def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum(
     step = plan_members(wanted(*heavy, syncing=("b",)), FOUR, None)
     assert isinstance(step, RefusedChange)
     assert (step.names, step.is_removal) == (("b",), False)
-    assert "9 of 13" in step.message
+    assert "9 out of 13" in step.message
     assert [step.what, step.message] == text_snapshot
     assert apply(FOUR, plan_members(wanted(*heavy, syncing=("b",)), FOUR, None, force=True)) == ["a", "b", "c", "d"]
     assert apply(FOUR, plan_members(wanted(*heavy), FOUR, None)) == ["a", "b", "c", "d"]

@@ -96,7 +96,7 @@ async def test_each_finding_is_sent_once_to_each_sink(receiver: Receiver, caplog
         faults.codes = ["one", "two"]
         await eventually(settled(delivery, 4))
     assert (delivery.counters.delivered, sorted(receiver.taken())) == (4, ["one", "two"])
-    assert caplog.text.count("alert one about v0") == 1
+    assert sum("alert one" in message and "v0" in message for message in caplog.messages) == 1
     assert {(last.node_id, last.code) for last in delivery.state().last} == {("v0", "one"), ("v0", "two")}
 
 
@@ -166,7 +166,7 @@ async def test_rejected_alert_becomes_a_dead_letter_without_blocking_others(rece
         await eventually(settled(delivery, 2))
         (letter,) = delivery.queue.dead_letters()
     assert (letter.alert.code, letter.attempts, letter.reason) == ("bad", 3, "retry_limit_exceeded")
-    assert "answered 400" in letter.error
+    assert "HTTP 400" in letter.error
     assert receiver.taken().count("good") == 1
 
 

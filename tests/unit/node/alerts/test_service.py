@@ -152,7 +152,7 @@ async def test_manual_commands_redeliver_drop_and_test_sinks(
         assert (await client.command_alerts(signed_command(TEST)))["sinks"] == [{"name": "webhook", "error": ""}]
         receiver.answer = {"status": 401, "text": "who are you"}
         (answer,) = (await client.command_alerts(signed_command(TEST)))["sinks"]
-        assert "answered 401: who are you" in answer["error"]
+        assert "HTTP 401: who are you" in answer["error"]
         said = NodeStatus.from_json(await client.status()).alerts
         assert said.accepted == said.delivered + said.pending + said.dead + said.dropped == 4
 

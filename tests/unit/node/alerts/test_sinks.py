@@ -69,7 +69,7 @@ async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog
         await sink.send(ALERT)
         await sink.send(dataclasses.replace(ALERT, resolved=True))
     assert [record.levelname for record in caplog.records] == ["ERROR", "INFO"] * 2
-    assert "disk_full about v0" in caplog.text
+    assert any("disk_full" in message and "v0" in message for message in caplog.messages)
 
 
 async def test_event_sink_posts_kubernetes_events_in_a_leaseless_world(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,7 +184,7 @@ async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(
     async def close(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    for behaviour, timeout_ms, says in ((hang, 1000, "in time"), (close, 120_000, "closed the connection")):
+    for behaviour, timeout_ms, says in ((hang, 1000, "timed out"), (close, 120_000, "closed")):
         server = await asyncio.start_server(behaviour, "127.0.0.1", 0)
         async with server:
             url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"

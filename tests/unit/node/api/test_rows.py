@@ -122,11 +122,13 @@ async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_
     assert (await inspect_rows(town, "town"))[0] == found
     found, text = await inspect_rows(town, "town", "players", "--begins", "p1", "--limit", "2")
     assert (found["count"], found["rows"], found["next"]) == (303, {"p100": {"gold": 4}, "p101": {"gold": 4}}, "p101")
-    assert "agentworld inspect rows town players --begins p1 --after p101 --gateway http" in text
-    assert remarks(text) == text_snapshot(name="latest state")
+    assert "agentworld inspect rows town players --prefix p1 --after p101 --gateway http" in text
+    assert "not verified" in text
+    assert text.splitlines() == text_snapshot(name="latest state")
     found, text = await inspect_rows(town, "town", "players", "--after", "p298", "--height", str(town.height))
     assert (found["rows"], found["next"]) == ({"p299": {"gold": 4}}, None)
-    assert remarks(text) == text_snapshot(name="past state")
+    assert f"height {town.height} " in text
+    assert text.replace(f"height {town.height} ", "height N ").splitlines() == text_snapshot(name="past state")
     assert (await inspect_rows(town, "town", "nobody"))[0]["rows"] == {}
 
 

@@ -528,7 +528,7 @@ class TestReading:
         big = ada.act("object.create", {"object_id": "box", "data": {"n": [0, 2**53]}})
         answer = await http.post("/v1/actions", encode(big))
         assert error_of(answer) == (400, "invalid_field", "payload.data.n[1]")
-        assert "text" in answer[1]["error"]["remedy"]
+        assert "string" in answer[1]["error"]["remedy"]
         node.node.mempool.add(big)  # another node may have accepted it
         node.node.validator.work_changed()
         await eventually(lambda: node.node.ledger.receipt(big.action_id), what="the action")

@@ -237,6 +237,13 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
     async def refuse(*_: object, **__: object) -> None:
         raise OSError("HTTP error")
 
+    recovered = asyncio.Event()
+
+    async def hang(*args: Any, **kwargs: Any) -> bytes:
+        # The node's own pruning task may be in this call when the fault ends, so the call must not hang forever.
+        await recovered.wait()
+        return await source.BucketSource.blob(*args, **kwargs)
+
     with pytest.MonkeyPatch.context() as patch:
         if fault == "emptied":
             pruned.store.delete(list(objects))
@@ -245,7 +252,7 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
         elif fault == "hanging":
             patch.setattr(pruned_history, "READ_SECONDS", 0.1)
             patch.setattr(pruning, "CHECK_TIMEOUT_SECONDS", 0.1)
-            patch.setattr(source.BucketSource, "blob", lambda *_, **__: asyncio.Event().wait())
+            patch.setattr(source.BucketSource, "blob", hang)
         else:
             pruned.configure(OTHER_SPEC if fault == "replaced" else None)
         await node.pruner._run_once()
@@ -259,6 +266,7 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
         assert (storage["bucket_complete"], storage["missing"]) == (False, 8)
         assert "spec.storage.objectStore" in storage["bucket_problem"]
         assert "agentworld_pruning_suspended 1.0" in node.metrics.page()
+    recovered.set()
     for name, data in objects.items():
         pruned.store.put(name, data)
     pruned.configure()

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_client import gateway as gateway_module
@@ -154,25 +155,26 @@ class TestSubmit:
     @pytest.mark.parametrize(
         ("words", "says"),
         [
-            ((), "KIND"),
-            (("agent.move", "{"), "is not JSON"),
-            (("agent.move", '{"to": 1.5}'), "must be a whole number"),
-            (("agent.move", '{"to": "Gr\udcfc"}'), "set the terminal to UTF-8"),
-            (("Not A Kind",), "action_kind"),
-            (("--file", "nowhere"), "cannot be read"),
-            (("--file", "-"), "holds no actions"),
-            (("--file", "-", "agent.move"), "beside --file"),
-            (("agent.move", '{"to": [1, 1]}', '{"to": [2, 2]}'), "second payload"),
-            (('{"to": [1, 1]}',), "no kind before it"),
-            (("agent.move", "[1, 1]"), "must be an object"),
+            pytest.param((), "KIND", id="no-action"),
+            pytest.param(("agent.move", "{"), "JSON", id="invalid-json"),
+            pytest.param(("agent.move", '{"to": 1.5}'), "whole number", id="float"),
+            pytest.param(("agent.move", '{"to": "Gr\udcfc"}'), "UTF-8", id="invalid-utf-8"),
+            pytest.param(("Not A Kind",), "action_kind", id="invalid-kind"),
+            pytest.param(("--file", "nowhere"), "nowhere", id="missing-file"),
+            pytest.param(("--file", "-"), "no actions", id="empty-file"),
+            pytest.param(("--file", "-", "agent.move"), "--file", id="file-and-kind"),
+            pytest.param(("agent.move", '{"to": [1, 1]}', '{"to": [2, 2]}'), "second payload", id="two-payloads"),
+            pytest.param(('{"to": [1, 1]}',), "KIND", id="payload-without-kind"),
+            pytest.param(("agent.move", "[1, 1]"), "object", id="list-payload"),
         ],
     )
     def test_invalid_arguments_are_reported(
-        self, node: Node, ada: tuple[str, ...], words: tuple[str, ...], says: str
+        self, node: Node, ada: tuple[str, ...], words: tuple[str, ...], says: str, text_snapshot: SnapshotAssertion
     ) -> None:
         result = invoke("submit", *ada, *words, text="")
         assert result.exit_code == FAILED
         assert says in result.stderr
+        assert result.stderr == text_snapshot
         assert result.stdout == ""
 
     @pytest.mark.slow
@@ -224,9 +226,10 @@ class TestSubmit:
         result = invoke("submit", *ada, "agent.register", "--nonce", time.time_ns())
         assert (result.exit_code, "date +%s%6N" in result.stderr) == (FAILED, True)
 
-    def test_missing_key_file_is_reported(self, node: Node, tmp_path: Path) -> None:
+    def test_missing_key_file_is_reported(self, node: Node, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
         result = invoke("submit", "--key", tmp_path / "none", "--agent", "ada", "agent.move")
-        assert (result.exit_code, "no such key file" in result.stderr) == (FAILED, True)
+        assert (result.exit_code, "agentworld keys generate" in result.stderr) == (FAILED, True)
+        assert result.stderr == text_snapshot
 
     def test_agent_and_key_default_to_a_new_agent_named_after_the_user(
         self, node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -307,7 +310,9 @@ class TestReadCommands:
         result = invoke("follow", "--agent", "Ada", "--no-follow")
         assert (result.exit_code, "--agent: is not an id (got 'Ada'); use" in result.stderr) == (1, True)
 
-    def test_follow_stops_at_the_head_or_at_the_given_height(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_follow_stops_at_the_head_or_at_the_given_height(
+        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+    ) -> None:
         assert "no block has been committed yet" in invoke("follow", "--no-follow").stderr
         for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
             invoke("submit", *ada, *words)
@@ -319,9 +324,13 @@ class TestReadCommands:
         ):
             result = invoke("follow", *words, "-o", "json")
             assert (result.exit_code, [document["height"] for document in lines(result)]) == (0, heights)
-        assert "--to: is before --from" in invoke("follow", "--from", 2, "--to", 1).stderr
+        error = invoke("follow", "--from", 2, "--to", 1).stderr
+        assert "(invalid_field) --to:" in error
+        assert error == text_snapshot
 
-    def test_events_prints_csv_json_or_excel(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_events_prints_csv_json_or_excel(
+        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+    ) -> None:
         for words in (
             ("agent.register", '{"position": [0, 0]}'),
             ("object.create", '{"object_id": "lamp", "data": "é,1"}'),
@@ -335,7 +344,8 @@ class TestReadCommands:
         assert "--to: must be HEAD" in invoke("events", "--from", 2, "--to", 1).stderr
         nothing = invoke("events", "lake.caught")
         assert nothing.stdout == "height,time_ms,event\n"
-        assert "nothing like this has happened" in nothing.stderr, "a mistyped kind is not taken for an answer"
+        assert nothing.stderr, "a mistyped kind must not go unnoticed"
+        assert nothing.stderr == text_snapshot
         assert invoke("events", "lake.caught", "-o", "excel").stdout == "\ufeffheight,time_ms,event\n"
 
     def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
@@ -387,38 +397,54 @@ class TestReadCommands:
             assert result.exit_code == 0, result.output
 
     def test_follow_reports_that_it_waits_for_a_future_height(
-        self, background: Background, material: Material, monkeypatch: pytest.MonkeyPatch
+        self,
+        background: Background,
+        material: Material,
+        monkeypatch: pytest.MonkeyPatch,
+        text_snapshot: SnapshotAssertion,
     ) -> None:
         disable_retries(monkeypatch)
         answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 99, "--gateway", gateway.url)
-        assert "the newest height is 3; waiting for 99" in result.stderr
+        notice = result.stderr.splitlines()[0]
+        assert ("3" in notice, "99" in notice) == (True, True)
+        assert notice == text_snapshot
         assert invoke("follow", "--from", 0).exit_code == USAGE
 
     def test_closed_stream_exits_with_3(
-        self, background: Background, material: Material, monkeypatch: pytest.MonkeyPatch
+        self,
+        background: Background,
+        material: Material,
+        monkeypatch: pytest.MonkeyPatch,
+        text_snapshot: SnapshotAssertion,
     ) -> None:
         disable_retries(monkeypatch)
         answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 2, "--gateway", gateway.url)
-        assert (result.exit_code, "closed the stream" in result.stderr) == (NO_ANSWER, True)
+        assert (result.exit_code, gateway.url in result.stderr) == (NO_ANSWER, True)
+        assert result.stderr == text_snapshot
 
     def test_consensus_status_lists_no_missing_votes_while_idle(self, node: Node) -> None:
         shown = invoke("consensus", "status").stdout
         assert ("ok idle" in shown, "missing" in shown) == (True, False), shown
 
-    def test_network_commands_show_peers_providers_and_problems(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_network_commands_show_peers_providers_and_problems(
+        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+    ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         assert "v0 has no peers" in invoke("network", "peers").stdout
         result = invoke("network", "doctor")
-        assert (result.exit_code, result.stdout) == (0, "v0 is well connected, with 0 peers\n")
+        assert (result.exit_code, "v0" in result.stdout, "0 peers" in result.stdout) == (0, True, True)
+        assert result.stdout == text_snapshot
         result = invoke("network", "providers", node.ledger.block_hash(1))
-        assert (result.exit_code, "v0    has it" in result.stdout) == (0, True)
+        assert (result.exit_code, "v0" in result.stdout) == (0, True)
+        assert result.stdout.splitlines()[-1].split() == text_snapshot
         assert invoke("network", "providers", f" {node.ledger.block_hash(1).upper()} ").exit_code == 0
         result = invoke("network", "providers", "a" * 64)
-        assert (result.exit_code, result.stdout) == (FAILED, "no node has it: v0 and 0 peers were asked\n")
+        assert (result.exit_code, "v0" in result.stdout, "0 peers" in result.stdout) == (FAILED, True, True)
+        assert result.stdout == text_snapshot
         result = invoke("network", "providers", "abc")
         assert (result.exit_code, "HASH: is not a" in result.stderr) == (FAILED, True)
         node.scores.ban("stranger", "head", 2**50, why="is [forged]")
@@ -426,7 +452,8 @@ class TestReadCommands:
         result = invoke("network", "doctor")
         assert result.exit_code == FAILED
         assert "stranger is banned from head for" in result.stdout
-        assert ": is [forged]; see that it runs" in result.stdout
+        assert ": is [forged]; " in result.stdout
+        assert result.stdout.partition("[forged]; ")[2] == text_snapshot
 
     def test_version_help_and_usage_errors_are_printed(self) -> None:
         assert invoke("version").stdout.startswith("agentworld ")
@@ -441,7 +468,7 @@ class TestReadCommands:
         assert "Exit codes" in text
         assert "[KIND [PAYLOAD]…]\n" in invoke("submit", "--help").stdout
         shown = invoke("store", "repair", "--help").stdout
-        assert "--node-data FOLDER" in shown
+        assert "--node-data DIR" in shown
         assert "--genesis-file FILE" in shown
         assert ("--data" in shown, "<" in shown) == (False, False), "a former name, a type of the program"
         assert invoke("store", "repair", "--data", "/nowhere", "--genesis", "x").exit_code == FAILED, "still accepted"
@@ -491,11 +518,14 @@ class TestVerify:
 
 
 class TestInspect:
-    def test_inspect_shows_verified_agents_receipts_blocks_and_segments(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_inspect_shows_verified_agents_receipts_blocks_and_segments(
+        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+    ) -> None:
         (receipt,) = lines(invoke("submit", *ada, "agent.register", '{"position": [2, 3]}', "-o", "json"))
         (found,) = lines(invoke("inspect", "agent", "ada", "-o", "json"))
         assert (found["value"]["position"], found["state_root"]) == ([2, 3], node.ledger.chain.state_root)
-        assert "a path through the state tree" in found["proof"][-1]
+        assert "Merkle proof" in found["proof"][-1]
+        assert found["proof"][-1] == text_snapshot
         assert "checked" in invoke("inspect", "receipt", receipt["action_id"]).stdout
         (block,) = lines(invoke("inspect", "block", 1, "-o", "json"))
         assert block["block_hash"] == node.ledger.chain.block_hash
@@ -511,18 +541,19 @@ class TestInspect:
 
 
 class TestKeys:
-    def test_key_is_generated_shown_and_not_overwritten(self, tmp_path: Path) -> None:
+    def test_key_is_generated_shown_and_not_overwritten(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
         path = tmp_path / "ada.pem"
         (made,) = lines(invoke("keys", "generate", path, "-o", "json"))
         (shown,) = lines(invoke("keys", "show", path, "-o", "json"))
         assert shown == made
         assert made["peer_id"].startswith("12D3KooW")
         result = invoke("keys", "generate", path)
-        assert (result.exit_code, "choose another name" in result.stderr) == (FAILED, True)
+        assert (result.exit_code, path.name in result.stderr) == (FAILED, True)
+        assert result.stderr == text_snapshot
         assert invoke("keys", "generate", path, "--force").exit_code == 0
         (other,) = lines(invoke("keys", "show", path, "-o", "json"))
         assert other["key_id"] != made["key_id"]
-        assert "key id" in invoke("keys", "show", path).stdout
+        assert other["key_id"] in invoke("keys", "show", path).stdout
 
     def test_missing_key_file_is_reported_as_json_on_request(self, tmp_path: Path) -> None:
         result = invoke("keys", "show", tmp_path / "none", "-o", "json")
@@ -540,14 +571,16 @@ class TestMisbehavingGateways:
     def test_unreachable_gateway_exits_with_3(self, words: tuple[str, ...], silent_address: str) -> None:
         result = invoke(*words, "--gateway", f"http://{silent_address}")
         assert result.exit_code == NO_ANSWER
-        assert f"no answer from http://{silent_address}" in result.stderr
+        assert f"http://{silent_address}: connection refused" in result.stderr
         assert "Traceback" not in result.output
 
     @pytest.mark.parametrize("address", ["nonsense", "ftp://host", "http://", "http://host:99999", "http://host:x"])
-    def test_invalid_gateway_address_is_reported(self, address: str) -> None:
+    def test_invalid_gateway_address_is_reported(self, address: str, text_snapshot: SnapshotAssertion) -> None:
         result = invoke("head", "--gateway", address)
         assert result.exit_code == FAILED
-        assert f"gateway: is not the address of a gateway (got '{address}')" in result.stderr
+        assert "(invalid_field) gateway:" in result.stderr
+        assert f"(got '{address}')" in result.stderr
+        assert result.stderr == text_snapshot
 
     @pytest.mark.parametrize("words", few_of([("head",), ("status",), ("verify",), ("keys", "list"), ("follow",)], 2))
     @pytest.mark.parametrize(
@@ -631,33 +664,41 @@ class TestMisbehavingGateways:
 
 
 class TestNodeCommand:
-    def test_invalid_configuration_exits_with_1(self, material: Material, tmp_path: Path) -> None:
+    def test_invalid_configuration_exits_with_1(
+        self, material: Material, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         good = material.config("v0").to_dict()
         path = tmp_path / "node.json"
         cases: list[tuple[Any, str]] = [
-            ({**good, "roles": ["validator", "king"]}, "roles[1]: is not a choice"),
-            ({**good, "http_port": 99999}, "http_port: is out of range"),
-            ({**good, "colour": "red"}, "is not a field"),
+            ({**good, "roles": ["validator", "king"]}, "roles[1]:"),
+            ({**good, "http_port": 99999}, "http_port:"),
+            ({**good, "colour": "red"}, "colour"),
             ({**good, "world_id": "No Such"}, "world_id"),
-            ({**good, "world_id": 3}, "must be text"),
+            ({**good, "world_id": 3}, "world_id"),
             ({**good, "key_folder": ""}, "key_folder"),
             ({**good, "lease": {**good["lease"], "duration_ms": 1}}, "lease"),
-            ({**good, "lease": {**good["lease"], "kind": "stone"}}, "lease.kind: is not a choice"),
+            ({**good, "lease": {**good["lease"], "kind": "stone"}}, "lease.kind:"),
             ([], "must be a mapping"),
         ]
         for settings, words in cases:
             path.write_text(json.dumps(settings))
             result = invoke("node", "--config", path)
             assert (result.exit_code, words in result.stderr) == (FAILED, True), (settings, result.stderr)
+            assert result.stderr == text_snapshot
         path.write_text("{")
         assert "is not JSON" in invoke("node", "--config", path).stderr
         (tmp_path / "node.yaml").write_text("a: [")
-        assert "is not YAML" in invoke("node", "--config", tmp_path / "node.yaml").stderr
+        assert "not valid YAML" in invoke("node", "--config", tmp_path / "node.yaml").stderr
         assert "cannot be read" in invoke("node", "--config", tmp_path / "none").stderr
         path.write_text(json.dumps(good))
-        assert "roles[1]: is not a choice" in invoke("node", "--config", path, "--roles", "validator,king").stderr
-        assert "roles[0]: is required" in invoke("node", "--config", path, "--roles", "").stderr
-        assert "is not a level" in invoke("node", "--config", path, "--log-level", "loud").stderr
+        for option, value, field in (
+            ("--roles", "validator,king", "roles[1]:"),
+            ("--roles", "", "roles[0]:"),
+            ("--log-level", "loud", "level:"),
+        ):
+            error = invoke("node", "--config", path, option, value).stderr
+            assert field in error
+            assert error == text_snapshot
         assert invoke("node").exit_code == USAGE
 
     def test_configuration_can_be_yaml(self, material: Material, tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ from agentworld_node.cli.event_lines import _PROBLEM_COLORS, event_line
             },
             f"module score failed: {'a long one. ' * 20}Here is the remedy (trap)",
         ),
-        ("rule.decided", {"module_id": "fence", "verdict": "deny", "notes": ""}, "module fence says deny"),
+        ("rule.decided", {"module_id": "fence", "verdict": "deny", "notes": ""}, "module fence decided deny"),
         (
             "action.rejected",
             {"actor_id": "ada", "reason": "fence denies it: ", "code": "denied"},

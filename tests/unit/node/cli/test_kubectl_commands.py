@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from click.testing import Result
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_client.util.clock import lease_time
@@ -99,7 +100,9 @@ def world(name: str = "aurora", **status: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-async def test_status_combines_the_operator_status_and_a_node_status(cluster: Cluster, node: RunningNode) -> None:
+async def test_status_combines_the_operator_status_and_a_node_status(
+    cluster: Cluster, node: RunningNode, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     await harness.settle()
@@ -107,7 +110,9 @@ async def test_status_combines_the_operator_status_and_a_node_status(cluster: Cl
     shown = await asyncio.to_thread(cluster.invoke, "status", "-n", "default")
     assert shown.exit_code == 0, shown.output
     assert "World aurora: degraded" in shown.output
-    assert "problem NodesNotReady: cannot vote now: aurora-3" in shown.output
+    (problem,) = [line for line in shown.output.splitlines() if "problem NodesNotReady:" in line]
+    assert "aurora-3" in problem
+    assert problem.strip() == text_snapshot
     assert "Node v0" in shown.output
     rows = [line.split() for line in shown.output.splitlines()]
     assert ["aurora-0", "validator", "Voting"] in [row[:3] for row in rows]
@@ -118,16 +123,20 @@ async def test_status_combines_the_operator_status_and_a_node_status(cluster: Cl
     assert document["local_world"]["conditions"] == harness.world["conditions"]
 
 
-async def test_status_without_a_running_node_shows_the_operator_status(cluster: Cluster) -> None:
+async def test_status_without_a_running_node_shows_the_operator_status(
+    cluster: Cluster, text_snapshot: SnapshotAssertion
+) -> None:
     cluster.says["objects"] = {**objects(await running(1)), "pods": []}
     shown = await asyncio.to_thread(cluster.invoke, "status")
     assert shown.exit_code == NO_ANSWER
     assert "World aurora: ready" in shown.stdout
-    assert "no node of the World runs; `kubectl describe aw aurora` says why" in " ".join(shown.stderr.split())
+    error = " ".join(shown.stderr.split())
+    assert "`kubectl describe aw aurora`" in error
+    assert error == text_snapshot
 
 
 async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(4)
     harness.kube.remove("Pod", "aurora-2")
@@ -142,8 +151,9 @@ async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
         rows = {row[0]: row[2] for row in map(str.split, shown.splitlines()) if row[1:2] == ["validator"]}
         assert [rows[f"aurora-{number}"] for number in range(4)] == ["Voting", "Voting", "Stopped", "Starting"]
         says = " ".join(shown.split())
-        assert "OperatorGone: no operator has worked in the current namespace since 2026-01-01T00:00:00Z" in says
-        assert "All but what runs is shown as it was then" in says
+        problem = says.partition("OperatorGone: ")[2]
+        assert "since 2026-01-01T00:00:00Z" in problem
+        assert problem == text_snapshot
 
 
 def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
@@ -158,24 +168,29 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     assert "one at a time" in cluster.invoke("roll").stdout
 
 
-def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(cluster: Cluster) -> None:
+def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
+    cluster: Cluster, text_snapshot: SnapshotAssertion
+) -> None:
     cluster.operator = {}
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     for command in ("status", "roll"):
         shown = cluster.invoke(command)
         says = " ".join((shown.stdout + shown.stderr).split())
-        assert "no operator has worked in the current namespace yet; `kubectl get pods -A -l" in says
-        assert "describe aw aurora` says why" not in says
+        assert "`kubectl get pods -A -l" in says
+        assert "describe aw aurora" not in shown.stderr
+        assert says == text_snapshot
     cluster.says["refuses"] = {}
 
 
-def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster) -> None:
+def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster, text_snapshot: SnapshotAssertion) -> None:
     def moved(reason: str, message: str) -> dict[str, Any]:
         event = {"metadata": {"name": "new"}, "reason": reason, "message": message, "lastTimestamp": "2026-01-01"}
         return {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-2", "term": 4})], "events": [event]}
 
     cluster.says["objects"] = {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-0", "term": 3})]}
-    assert cluster.invoke("writer").stdout == "aurora-0 writes, term 3\n"
+    shown = cluster.invoke("writer").stdout
+    assert ("aurora-0" in shown, "term 3" in shown) == (True, True)
+    assert shown == text_snapshot
     cluster.says["after"] = moved("WriterTransferred", "aurora-2 writes, in term 4")
     assert cluster.invoke("writer", "--to", "aurora-2").stdout == "aurora-2 writes, in term 4\n"
     assert f"annotate --overwrite worlds.agentworld.dev/aurora {TRANSFER_TO}=aurora-2" in cluster.calls
@@ -184,33 +199,39 @@ def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster) -> None:
     assert (refused.exit_code, "does not go to x" in refused.stderr) == (FAILED, True)
 
 
-def test_transfer_timeout_reports_what_blocks_it(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transfer_timeout_reports_what_blocks_it(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     monkeypatch.setattr(kubectl_commands, "TRANSFER_TIMEOUT_SECONDS", 0)
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
     waiting["metadata"]["annotations"] = {TRANSFER_TO: "aurora-2"}
     cluster.says["objects"] = {"worlds.agentworld.dev": [waiting]}
     late = cluster.invoke("writer", "--to", "aurora-2")
-    assert (late.exit_code, "still waits: nobody has the Lease" in late.stderr) == (NO_ANSWER, True)
+    assert (late.exit_code, "nobody has the Lease" in late.stderr) == (NO_ANSWER, True)
+    assert late.stderr == text_snapshot
 
 
 @pytest.mark.parametrize(
     ("spec", "says"),
     [
-        ({"updateStrategy": {"pause": True}}, "updateStrategy.pause is set; they are replaced once"),
-        ({"updateStrategy": {"window": {"start": "01:30", "end": "05:00"}}}, "updateStrategy.window is closed"),
-        ({"updateStrategy": {"type": "OnDelete"}}, "updateStrategy.type is OnDelete; each is"),
-        ({"paused": True}, "paused is set"),
-        ({"hibernated": True}, "hibernated is set"),
+        pytest.param({"updateStrategy": {"pause": True}}, "updateStrategy.pause", id="pause"),
+        pytest.param(
+            {"updateStrategy": {"window": {"start": "01:30", "end": "05:00"}}}, "updateStrategy.window", id="window"
+        ),
+        pytest.param({"updateStrategy": {"type": "OnDelete"}}, "updateStrategy.type", id="on-delete"),
+        pytest.param({"paused": True}, "paused", id="paused"),
+        pytest.param({"hibernated": True}, "hibernated", id="hibernated"),
     ],
 )
 def test_blocked_roll_reports_the_spec_field_that_blocks_it(
-    cluster: Cluster, spec: dict[str, Any], says: str, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, spec: dict[str, Any], says: str, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setattr(kubectl_commands, "unix_ms", lambda: START_MS)
     cluster.says["objects"] = {"worlds.agentworld.dev": [{**world(), "spec": spec}]}
     asked = cluster.invoke("roll")
-    assert f"not all pods of aurora restart yet: spec.{says}" in asked.stdout
+    assert f"spec.{says}" in asked.stdout
+    assert asked.stdout == text_snapshot
     assert "one at a time" not in asked.stdout
     assert any("restarted-at=" in call for call in cluster.calls)
 
@@ -227,7 +248,7 @@ def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cl
 
 
 def test_restore_applies_manifests_only_if_the_world_does_not_exist(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
     secret = {"kind": "Secret", "metadata": {"name": "s3", "namespace": "lost"}}
     given: list[tuple[Path | None, bool]] = []
@@ -239,7 +260,8 @@ def test_restore_applies_manifests_only_if_the_world_does_not_exist(
 
     monkeypatch.setattr(kubectl_commands, "open_restore_job", lambda *_, **__: nullcontext(Lost()))
     made = cluster.invoke("restore", "s3://worlds/aurora", "-n", "agents", "--keys", "mine", "--new-keys")
-    assert (made.exit_code, "aurora goes on from its bucket" in made.stdout) == (0, True), made.stderr
+    assert (made.exit_code, "aurora" in made.stdout) == (0, True), made.stderr
+    assert made.stdout == text_snapshot
     assert "apply --server-side --filename=- --namespace=agents" in cluster.calls
     assert given == [(Path("mine"), True)]
     items = json.loads((tmp_path / "applied.json").read_text())["items"]
@@ -249,7 +271,8 @@ def test_restore_applies_manifests_only_if_the_world_does_not_exist(
     refused = cluster.invoke("restore", "s3://worlds/aurora")
     assert refused.exit_code == FAILED
     assert "delete" not in refused.stderr, "it may be the only one"
-    assert "name another namespace with -n" in refused.stderr
+    assert " -n" in refused.stderr
+    assert refused.stderr == text_snapshot
 
 
 @pytest.mark.slow
@@ -258,7 +281,9 @@ def test_plugin_entry_point_runs() -> None:
     module, _, function = scripts["kubectl-agentworld"].partition(":")
     command = f"import sys; sys.argv[0] = 'kubectl-agentworld'; from {module} import {function}; {function}()"
     shown = python("-c", command, "--help")
-    assert (shown.returncode, "Restart all pods of a World" in shown.stdout) == (0, True), shown.stderr
+    assert shown.returncode == 0, shown.stderr
+    assert "kubectl agentworld" in shown.stdout
+    assert {"status", "leader", "restart", "logs"} <= set(shown.stdout.split())
 
 
 def lacks_kubectl(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -279,23 +304,36 @@ FORBIDDEN = 'Error from server (Forbidden): worlds is forbidden: User "ada" cann
 @pytest.mark.parametrize(
     ("given", "words", "says"),
     [
-        (lacks_kubectl, [], "there is no kubectl on this machine; install it"),
-        (refuses(FORBIDDEN), [], 'User "ada" cannot list resource "worlds"; ask an admin of the namespace'),
-        (refuses("error: the server doesn't have a resource type \"worlds\""), [], "this cluster has no agent-world"),
-        (refuses("The connection to the server 10.0.0.1 was refused"), [], "`kubectl cluster-info` shows whether"),
-        (has(), [], "the current namespace has no World"),
-        (has("aurora"), ["x", "-n", "agents"], "the namespace agents has no such World (got 'x'); name aurora"),
-        (has("aurora", "borealis"), [], "the current namespace has several Worlds; name aurora or borealis"),
+        pytest.param(lacks_kubectl, [], "PATH", id="no-kubectl"),
+        pytest.param(refuses(FORBIDDEN), [], 'User "ada" cannot list resource "worlds"', id="forbidden"),
+        pytest.param(refuses('error: the server doesn\'t have a resource type "worlds"'), [], "Helm", id="no-crds"),
+        pytest.param(
+            refuses("The connection to the server 10.0.0.1 was refused"),
+            [],
+            "`kubectl cluster-info`",
+            id="no-connection",
+        ),
+        pytest.param(has(), [], "no World", id="no-world"),
+        pytest.param(has("aurora"), ["x", "-n", "agents"], "(got 'x')", id="unknown-world"),
+        pytest.param(has("aurora", "borealis"), [], "aurora or borealis", id="several-worlds"),
     ],
-)  # fmt: skip
+)
 def test_kubectl_and_world_lookup_errors_include_a_remedy(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, given: Callable[..., None], words: list[str], says: str
+    cluster: Cluster,
+    monkeypatch: pytest.MonkeyPatch,
+    given: Callable[..., None],
+    words: list[str],
+    says: str,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     given(cluster, monkeypatch)
+    errors = set()
     for command in ("status", "writer", "roll", "logs"):
         refused = cluster.invoke(command, *words)
         assert refused.exit_code in (FAILED, NO_ANSWER)
-        assert says in " ".join(refused.stderr.split())
+        errors.add(" ".join(refused.stderr.split()))
+    assert all(says in error for error in errors)
+    assert sorted(errors) == text_snapshot
 
 
 # Commands for a party of a shared world
@@ -313,16 +351,25 @@ def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
 
 
 @pytest.mark.slow
-async def test_party_signs_with_the_command_suggested_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
+async def test_party_signs_with_the_command_suggested_in_its_condition(
+    cluster: Cluster, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await parties.founder()
-    assert "nothing waits" in sign(cluster, harness, tmp_path).output
+    idle = sign(cluster, harness, tmp_path).output
+    assert "--filename" in idle
+    assert idle == text_snapshot
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada")
     await harness.settle()
     words = harness.message("World", "aurora", "Progressing").partition("Next: kubectl agentworld sign ")[2].split()
-    assert f"name {words[-1]}" in sign(cluster, harness, tmp_path, "--document", "other.cbor").output
+    unknown = sign(cluster, harness, tmp_path, "--document", "other.cbor").output
+    assert words[-1] in unknown
+    assert unknown.replace(words[-1], "<document>") == text_snapshot
     shown = sign(cluster, harness, tmp_path, *words).output
-    assert ("eve-0" in shown, "signatures that are missing: bob must sign" in shown) == (True, True)
-    assert "lacks no signature that aurora can give" in sign(cluster, harness, tmp_path, *words).output
+    assert ("eve-0" in shown, "bob must sign" in shown) == (True, True)
+    assert shown.splitlines()[-1] == text_snapshot
+    repeated = sign(cluster, harness, tmp_path, *words).output.splitlines()[-1]
+    assert repeated.startswith("error (")
+    assert repeated == text_snapshot
     await harness.settle()
     harness.nodes.cosign("bob")
     await harness.settle()

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_client import keys
@@ -93,23 +94,31 @@ class TestWorldChoice:
         with pytest.raises(AgentWorldError, match="`agentworld up aurora` or `agentworld up borealis`"):
             choose_world(None, [], None)
         assert choose_world("aurora", [], None) == WorldChoice(base / "aurora")
-        with pytest.raises(AgentWorldError, match="there are: aurora, borealis"):
+        with pytest.raises(AgentWorldError, match=": aurora, borealis"):
             choose_world("mars", [], None)
         Path("my world.yaml").touch()
         with pytest.raises(AgentWorldError, match=r"agentworld up -f 'my world\.yaml'"):
             choose_world("my world.yaml", [], None)
 
-    def test_apply_defaults_to_the_manifest_in_the_current_directory(self, base: Path) -> None:
+    def test_apply_defaults_to_the_manifest_in_the_current_directory(
+        self, base: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         Path("world.yaml").write_text("scene: a file of another program")
         refused = invoke("apply")
-        assert (refused.exit_code, "no world.yaml in this folder" in refused.stderr) == (FAILED, True)
+        assert (refused.exit_code, "world.yaml" in refused.stderr) == (FAILED, True)
+        assert refused.stderr == text_snapshot
         Path("world.yaml").unlink()
         invoke("init", "mars")
         assert "agentworld/mars" in invoke("apply").stderr, "it looks for the supervisor of that world"
 
-    def test_supervisor_exit_reason_is_reported_as_one_error(self, tmp_path: Path) -> None:
+    def test_supervisor_exit_reason_is_reported_as_one_error(
+        self, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
         (tmp_path / "out").write_text("error (invalid_field) --port: is taken by another program\n")
-        assert str(_exit_error(tmp_path / "out")).startswith("the supervisor ended: --port: is taken")
+        error = str(_exit_error(tmp_path / "out"))
+        assert "--port: is taken" in error
+        assert "invalid_field" not in error
+        assert error == text_snapshot
 
     def test_observe_command_is_suggested_once_the_world_has_nodes(self, base: Path) -> None:
         state = WorldState(world="aurora", world_id="aurora", genesis_hash="ab", gateway="", data=str(base / "aurora"))
@@ -129,13 +138,14 @@ class TestWorldChoice:
         assert choose_world(None, [], base / "borealis").files == (), "a folder that is named is left as it is"
 
     def test_world_name_takes_precedence_over_the_environment(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch
+        self, base: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         create_world_dir(base / "aurora")
         monkeypatch.setenv(DATA_VARIABLE, "/elsewhere")
         assert choose_world("aurora", [], Path("/elsewhere")).folder == base / "aurora"
-        with pytest.raises(AgentWorldError, match="is said twice"):
+        with pytest.raises(AgentWorldError, match="--data") as caught:
             choose_world("aurora", [], Path("/somewhere"))
+        assert str(caught.value) == text_snapshot
 
     def test_world_of_another_project_is_detected(self, base: Path, tmp_path: Path) -> None:
         invoke("init")
@@ -172,19 +182,21 @@ class TestWorldChoice:
 
     @pytest.mark.parametrize(
         ("running", "told"),
-        [(True, "does not answer yet; try again"), (False, "is stopped; start it: agentworld up aurora")],
+        [(True, "agentworld status"), (False, "agentworld up aurora")],
+        ids=["starting", "stopped"],
     )
     def test_unreachable_local_gateway_is_explained_as_starting_or_stopped(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch, running: bool, told: str
+        self, base: Path, monkeypatch: pytest.MonkeyPatch, running: bool, told: str, text_snapshot: SnapshotAssertion
     ) -> None:
         world = LocalWorld("aurora", base / "aurora", running, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         error = GatewayUnreachable("no answer from http://127.0.0.1:8080: nothing runs there")
         local_worlds.explain_unreachable(error)
         assert told in str(error)
+        assert str(error) == text_snapshot
 
     def test_unreachable_local_port_is_attributed_to_its_gateway_or_node(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch
+        self, base: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         world = LocalWorld("aurora", base / "aurora", True, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
@@ -192,14 +204,15 @@ class TestWorldChoice:
         folder.mkdir(parents=True)
         (folder / "config.json").write_text('{"http_port": 8081}')
         for port, told in (
-            (8080, "its gateway does not answer yet"),
-            (8081, "the node aurora-1 of the world aurora does not answer"),
-            (8081, f"its log is {folder / 'log'}"),
-            (8082, "aurora runs at http://127.0.0.1:8080"),
+            (8080, "gateway"),
+            (8081, "node aurora-1"),
+            (8081, str(folder / "log")),
+            (8082, "http://127.0.0.1:8080"),
         ):
             error = GatewayUnreachable(f"no answer from http://127.0.0.1:{port} in time")
             local_worlds.explain_unreachable(error)
             assert told in str(error)
+            assert str(error) == text_snapshot
 
     def test_status_shows_supervisor_problems_when_the_gateway_is_unreachable(
         self, base: Path, monkeypatch: pytest.MonkeyPatch
@@ -230,21 +243,23 @@ class TestWorldChoice:
 
     @pytest.mark.parametrize("block_file", ["log/0.wal", "world.sqlite"])
     def test_node_data_directory_is_refused_as_a_world_directory(
-        self, base: Path, tmp_path: Path, block_file: str
+        self, base: Path, tmp_path: Path, block_file: str, text_snapshot: SnapshotAssertion
     ) -> None:
         (tmp_path / "restored" / block_file).parent.mkdir(parents=True)
         (tmp_path / "restored" / block_file).touch()
-        with pytest.raises(AgentWorldError, match="look at it: `agentworld verify "):
+        with pytest.raises(AgentWorldError, match="`agentworld verify ") as caught:
             choose_world(None, [], tmp_path / "restored")
+        assert str(caught.value) == text_snapshot
 
 
 class TestInitListAndReset:
-    def test_init_does_not_overwrite_manifests(self, base: Path) -> None:
+    def test_init_does_not_overwrite_manifests(self, base: Path, text_snapshot: SnapshotAssertion) -> None:
         assert invoke("init").exit_code == 0
         written = Path("world.yaml").read_text()
         again = invoke("init", "mars")
         assert (again.exit_code, Path("world.yaml").read_text()) == (FAILED, written)
-        assert "is there already" in again.stderr
+        assert "world.yaml" in again.stderr
+        assert again.stderr == text_snapshot
         assert "is not an id" in invoke("init", "My World").stderr
 
     def test_init_leaves_no_partial_file_on_a_full_disk(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -256,8 +271,12 @@ class TestInitListAndReset:
         assert (refused.exit_code, list(Path.cwd().iterdir())) == (FAILED, [])
         assert "No space left on device" in refused.stderr
 
-    def test_list_includes_worlds_outside_the_default_directory(self, base: Path, tmp_path: Path) -> None:
-        assert "`agentworld up` makes one" in invoke("list").stdout
+    def test_list_includes_worlds_outside_the_default_directory(
+        self, base: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+    ) -> None:
+        empty = invoke("list").stdout
+        assert "`agentworld up`" in empty
+        assert empty == text_snapshot
         create_world_dir(base / "aurora")
         create_world_dir(tmp_path / "a place", "mars")
         record_world(tmp_path / "a place", "")
@@ -269,8 +288,9 @@ class TestInitListAndReset:
             ("mars", False, str(tmp_path / "a place")),
         ]
         assert world_arguments(tmp_path / "a place") == f"--data '{tmp_path}/a place'"
-        with pytest.raises(AgentWorldError, match="no world runs here"):
+        with pytest.raises(AgentWorldError, match="`agentworld list`") as caught:
             only_running_world_dir()
+        assert str(caught.value) == text_snapshot
 
     def test_reset_asks_for_confirmation_and_keeps_manifests_and_unrelated_files(self, base: Path) -> None:
         home = create_world_dir(base / "aurora")

@@ -125,8 +125,8 @@ def test_join_distinguishes_signers_from_parties_that_are_only_listed(
     invitation = Invitation(world_id="aurora", genesis_hash=genesis_hash(draft.document), peers=[])
     output = CliRunner().invoke(app, ["join", invitation.text(), "--as", "eve"]).output
     lines = dict(re.findall(r"(?m)^  (\w+): .*; (.*)", output))
-    assert lines["ada"] == "has signed it, has voted"
-    assert lines["di"] == "has NOT signed it, no vote seen up to block 7"
+    assert lines["ada"] == "has signed, has voted"
+    assert lines["di"] == "has NOT signed, no vote seen up to block 7"
 
 
 def test_only_votes_in_certified_blocks_of_this_genesis_count() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.storage.errors import StorageFailed
@@ -18,12 +19,13 @@ def test_a_nonempty_directory_is_refused_and_left_unchanged(tmp_path: Path) -> N
     assert [path.name for path in tmp_path.iterdir()] == ["notes"]
 
 
-def test_an_os_error_during_creation_raises_storage_failed(tmp_path: Path) -> None:
+def test_an_os_error_during_creation_raises_storage_failed(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     with (
-        pytest.raises(StorageFailed, match="the folder of the world failed: File name too long"),
+        pytest.raises(StorageFailed, match="File name too long") as caught,
         create_dir_atomically(tmp_path / ("x" * 300)),
     ):
         pass
+    assert caught.value.message == text_snapshot
 
 
 def test_a_failure_leaves_no_directory_and_leftovers_do_not_block_a_retry(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.messages import Directory
 from agentworld_core.planning.membership import FORCE_REMOVE
@@ -57,13 +58,14 @@ def test_stored_manifests_are_read_back() -> None:
     assert (again.world, again.validators, again.keys) == (first.world, first.validators, first.keys)
 
 
-def test_all_changes_of_immutable_fields_are_reported_together() -> None:
+def test_all_changes_of_immutable_fields_are_reported_together(text_snapshot: SnapshotAssertion) -> None:
     first, _ = apply(None, world(4), key(generation=2))
 
     said = complaints(first, world(4, worldId="b"), key(generation=1), key("aurora-1", "aurora-1"))
     assert len(said) == 2
-    assert said[0].startswith("file.yaml: World aurora: spec.worldId: worldId cannot be changed")
-    assert said[1].startswith("file.yaml: MembershipKey aurora-0: spec.generation: generation never goes back")
+    assert said[0].startswith("file.yaml: World aurora: spec.worldId: ")
+    assert said[1].startswith("file.yaml: MembershipKey aurora-0: spec.generation: ")
+    assert said == text_snapshot
 
 
 def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
@@ -77,29 +79,40 @@ def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
 @pytest.mark.parametrize(
     ("manifests", "says"),
     [
-        ([key()], "there is no World"),
-        ([world(4), resource("World", "borealis")], "one supervisor runs one World, and this one runs aurora"),
-        ([world(4), key(world="borealis")], "names a World that does not run here"),
-        ([world(0)], "leaves the world without validators"),
-        ([world(4, governance={"keys": ["gone"]})], "names a MembershipKey that does not exist"),
-        ([world(4), key(), key("second")], "is named by more than one MembershipKey"),
-        ([world(4, gateway={"replicas": 1}), resource("Validator", "x", world="aurora", validatorId="aurora-0")],
-         "is the id of more than one node"),
-        ([world(4), resource("Validator", "aurora-gateway-0", world="aurora", validatorId="x")],
-         "Validator aurora-gateway-0: metadata.name: is taken by gateways"),
+        pytest.param([key()], "agentworld init", id="no-world"),
+        pytest.param([world(4), resource("World", "borealis")], "borealis", id="two-worlds"),
+        pytest.param([world(4), key(world="borealis")], "borealis", id="key-of-another-world"),
+        pytest.param([world(0)], "replicas", id="no-validators"),
+        pytest.param([world(4, governance={"keys": ["gone"]})], "gone", id="missing-governance-key"),
+        pytest.param([world(4), key(), key("second")], "second", id="two-keys"),
+        pytest.param(
+            [world(4, gateway={"replicas": 1}), resource("Validator", "x", world="aurora", validatorId="aurora-0")],
+            "aurora-0",
+            id="duplicate-id",
+        ),
+        pytest.param(
+            [world(4), resource("Validator", "aurora-gateway-0", world="aurora", validatorId="x")],
+            "Validator aurora-gateway-0: metadata.name:",
+            id="reserved-name",
+        ),
     ],
-)  # fmt: skip
-def test_a_world_that_could_not_start_is_refused(manifests: list[dict[str, Any]], says: str) -> None:
-    assert any(says in complaint for complaint in complaints(None, *manifests))
+)
+def test_a_world_that_could_not_start_is_refused(
+    manifests: list[dict[str, Any]], says: str, text_snapshot: SnapshotAssertion
+) -> None:
+    errors = complaints(None, *manifests)
+    assert any(says in error for error in errors)
+    assert errors == text_snapshot
 
 
-def test_the_membership_key_of_a_validator_cannot_be_renamed() -> None:
+def test_the_membership_key_of_a_validator_cannot_be_renamed(text_snapshot: SnapshotAssertion) -> None:
     first, _ = apply(None, world(4))
     signing = {"aurora-0": "aurora-0"}
 
     said = complaints(first, key("aurora-0-signing"), signing=signing)
-    assert "Validator aurora-0 has signed with the keys of MembershipKey aurora-0" in said[0]
-    assert "name the MembershipKey aurora-0" in said[0]
+    assert "Validator aurora-0 " in said[0]
+    assert "MembershipKey aurora-0 " in said[0]
+    assert said == text_snapshot
     assert apply(first, key("aurora-0", generation=2), signing=signing)[1][0].change == "created"
 
 
@@ -120,20 +133,24 @@ def test_a_replica_above_the_desired_count_is_marked_as_leaving() -> None:
     ]  # fmt: skip
 
 
-def test_a_revocation_with_an_invalid_time_is_refused() -> None:
+def test_a_revocation_with_an_invalid_time_is_refused(text_snapshot: SnapshotAssertion) -> None:
     said = complaints(None, world(4), key(revoked=[{"keyId": "a" * 32, "at": "yesterday"}]))
 
-    assert "is not a time (got 'yesterday'); write it as 2026-01-31T12:00:00Z" in said[0]
+    assert "(got 'yesterday')" in said[0]
+    assert "2026-01-31T12:00:00Z" in said[0]
+    assert said == text_snapshot
 
 
-def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced() -> None:
+def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     running, _ = apply(None, world(4), settled=False)
     members = first_directory({f"aurora-{number}": 1 for number in range(4)})
 
     said = complaints(running, world(1), directory=members)
     assert len(said) == 1
-    assert "aurora-1, aurora-2, aurora-3 may not leave: a quorum takes weight 3 of 3 then" in said[0]
-    assert "keep aurora-1, aurora-2, or force it" in said[0]
+    assert all(part in said[0] for part in ("aurora-1, aurora-2, aurora-3", "keep aurora-1, aurora-2,", FORCE_REMOVE))
+    assert said == text_snapshot
     assert apply(running, world(3), directory=members)
     assert apply(running, world(1, annotations={FORCE_REMOVE: "true"}), directory=members)
 
@@ -142,7 +159,7 @@ def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_force
 
 
 @pytest.mark.slow
-def test_revoking_more_keys_than_a_membership_directory_holds_is_refused() -> None:
+def test_revoking_more_keys_than_a_membership_directory_holds_is_refused(text_snapshot: SnapshotAssertion) -> None:
     def keys(first: int, last: int) -> list[dict[str, Any]]:
         parts = [range(start, min(start + 256, last)) for start in range(first, last, 256)]
         return [
@@ -152,7 +169,8 @@ def test_revoking_more_keys_than_a_membership_directory_holds_is_refused() -> No
     full, _ = apply(None, world(4), *keys(0, 4000))
     (says,) = complaints(full, *keys(4000, 4097))
     assert "spec.revoked: would revoke more than 4096 keys" in says
-    assert "96 are left" in says
+    assert " 96 " in says
+    assert says == text_snapshot
     apply(full, *keys(4000, 4096))
     # An earlier release accepted more revocations. They cannot be undone, so they must not block other changes.
     items = parse_documents(("world.json", item) for item in keys(4000, 5000)).manifests

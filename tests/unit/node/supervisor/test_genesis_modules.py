@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
@@ -62,12 +63,12 @@ def place(folder: Path) -> None:
     (folder / "counter.json" if folder.name == "flat" else folder / "manifest.json").write_text(TEXT)
 
 
-def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path) -> None:
+def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     reading = read(tmp_path, world(BY_NAME), config_map(), config_map("another"))
     assert found(reading, tmp_path) == ((MODULE,), ())
-    assert reading.notices == (
-        f"{tmp_path}/2.json: ConfigMap another is of another API and has no meaning on one machine",
-    )
+    (notice,) = reading.notices
+    assert notice.startswith(f"{tmp_path}/2.json: ConfigMap another ")
+    assert notice == text_snapshot
 
 
 def test_a_directory_next_to_the_manifest_replaces_the_config_map_of_the_same_name(tmp_path: Path) -> None:
@@ -116,10 +117,11 @@ def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path: Path) -> None:
     assert [problem.field for problem in problems] == ["spec.genesis.modules[0].artifact.blob"]
 
 
-def test_a_missing_module_is_reported_with_a_remedy(tmp_path: Path) -> None:
+def test_a_missing_module_is_reported_with_a_remedy(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     modules, problems = found(read(tmp_path, world(BY_NAME)), tmp_path)
     assert modules == ()
-    assert "a folder counter beside the World's manifest" in str(problems[0])
+    assert "kubectl create configmap counter" in str(problems[0])
+    assert str(problems[0]) == text_snapshot
 
 
 def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path: Path) -> None:
@@ -130,7 +132,7 @@ def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path: Path) -> Non
     (tmp_path / "counter" / "counter.wasm").write_bytes(broken)
     (tmp_path / "counter" / "manifest.json").write_text(json.dumps(manifest))
     _, problems = found(read(tmp_path, world(BY_NAME)), tmp_path)
-    assert "is not a module of the features that are on" in str(problems[0])
+    assert "not valid WebAssembly" in str(problems[0])  # The rest of the message comes from wasmtime.
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.supervisor.manifests import (
     Complaint,
@@ -54,11 +55,14 @@ def test_directories_files_multi_document_yaml_lists_and_json_are_read(tmp_path:
     assert reading.notices == ()
 
 
-def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(tmp_path: Path) -> None:
+def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     sink = "{webhook: {url: 'https://me:pw@pager.example/'}}"
     text = f"{WORLD}  image: {{tag: no such}}\n  revocation: {{delivery: {{sinks: [{sink}]}}}}\n"
     says = [str(complaint) for complaint in refused(tmp_path, text)]
-    assert [any(part in said for said in says) for part in ("put those in secretRef", "spec.image.tag")] == [True, True]
+    assert [any(part in said for said in says) for part in ("secretRef", "spec.image.tag")] == [True, True]
+    assert says == text_snapshot
     assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).manifests) == 1
 
 
@@ -78,18 +82,18 @@ def test_manifests_parse_the_same_from_utf16_with_crlf_json_and_stdin(
     assert (piped.resource, piped.source) == (given.resource, "standard input")
 
 
-def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path: Path) -> None:
+def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "a.yaml").write_text(WORLD + "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: games}\n")
 
     reading = read_manifests([tmp_path])
 
     assert [str(item) for item in reading.manifests] == ["World aurora"]
-    assert reading.notices == (
-        f"{tmp_path}/a.yaml: Namespace games is of another API and has no meaning on one machine",
-    )
+    (notice,) = reading.notices
+    assert notice.startswith(f"{tmp_path}/a.yaml: Namespace games ")
+    assert notice == text_snapshot
 
 
-def test_all_errors_in_all_files_are_reported(tmp_path: Path) -> None:
+def test_all_errors_in_all_files_are_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "a.yaml").write_text(WORLD.replace("replicas: 4", "replicas: many, spare: 1"))
     (tmp_path / "b.yaml").write_text("kind: [World")
     (tmp_path / "c.yaml").write_text(WORLD.replace("name: aurora", "name: Aurora"))
@@ -100,62 +104,70 @@ def test_all_errors_in_all_files_are_reported(tmp_path: Path) -> None:
     text = str(caught.value)
     assert "5 problems" in text
     for part in (
-        "a.yaml: World aurora: spec.validators.replicas: must be an integer (got 'many')",
-        "spec.validators.spare: is not a field; remove it, or use one of: replicas, template",
-        "b.yaml: is not YAML:",
-        "c.yaml: World (no name): metadata.name: is not an id (got 'Aurora'); use 1 to 63 lower-case letters",
-        "missing.yaml: there is no such file or folder",
+        "a.yaml: World aurora: spec.validators.replicas:",
+        "spec.validators.spare:",
+        "b.yaml:",
+        "c.yaml: World (no name): metadata.name:",
+        "missing.yaml:",
     ):
         assert part in text
+    assert text == text_snapshot
 
 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("just text", "must be a mapping"),
-        ("- a\n- b", "must be a mapping"),
-        (WORLD.replace("agentworld.dev/v1alpha1", "agentworld.dev/v9"), "is not ours"),
-        (WORLD.replace("agentworld.dev", "agentword.dev"), "is not ours"),
-        (WORLD.replace("apiVersion: agentworld.dev/v1alpha1", ""), "is required"),
-        (WORLD.replace("kind: World", "kind: Wrld"), "is not a choice"),
-        (WORLD + "  validators: {replicas: 5}\n", "stands twice"),
-        (WORLD + "---\n" + WORLD, "is given twice"),
-        ("!!python/object/apply:os.system [true]", "is not YAML"),
-        ("a: &a [*a]", "refers to itself"),
-        ("a: &a {x: {y: *a}}", "refers to itself"),
-        ("\n".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else '0'] * 9)}]" for n in range(12)), "too often"),
-        ("? [1, 2]\n: 3", "is not YAML"),
-        ("\x00", "is not YAML"),
+        pytest.param("just text", "mapping", id="text"),
+        pytest.param("- a\n- b", "mapping", id="list"),
+        pytest.param(WORLD.replace("agentworld.dev/v1alpha1", "agentworld.dev/v9"), "apiVersion", id="unknown-version"),
+        pytest.param(WORLD.replace("agentworld.dev", "agentword.dev"), "apiVersion", id="misspelled-group"),
+        pytest.param(WORLD.replace("apiVersion: agentworld.dev/v1alpha1", ""), "apiVersion", id="no-version"),
+        pytest.param(WORLD.replace("kind: World", "kind: Wrld"), "Wrld", id="misspelled-kind"),
+        pytest.param(WORLD + "  validators: {replicas: 5}\n", "duplicate", id="duplicate-key"),
+        pytest.param(WORLD + "---\n" + WORLD, "World aurora", id="duplicate-manifest"),
+        pytest.param("!!python/object/apply:os.system [true]", "YAML", id="python-tag"),
+        pytest.param("a: &a [*a]", "aliases", id="recursive-list"),
+        pytest.param("a: &a {x: {y: *a}}", "aliases", id="recursive-mapping"),
+        pytest.param(
+            "\n".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else '0'] * 9)}]" for n in range(12)),
+            "aliases",
+            id="alias-expansion",
+        ),
+        pytest.param("? [1, 2]\n: 3", "YAML", id="list-as-key"),
+        pytest.param("\x00", "YAML", id="null-character"),
     ],
 )
-def test_invalid_documents_are_refused(tmp_path: Path, text: str, says: str) -> None:
-    complaints = refused(tmp_path, text)
+def test_invalid_documents_are_refused(tmp_path: Path, text: str, says: str, text_snapshot: SnapshotAssertion) -> None:
+    errors = [str(complaint) for complaint in refused(tmp_path, text)]
 
-    assert any(says in str(complaint) for complaint in complaints), [str(complaint) for complaint in complaints]
+    assert any(says in error for error in errors), errors
+    assert errors == text_snapshot
 
 
 @pytest.mark.parametrize(
     ("metadata", "says"),
     [
-        (
-            "name: no",
-            "metadata.name: must be text of at most 4096 characters (got 'False'); put it in quotes: YAML takes",
-        ),
-        ("name: 12", "(got '12'); put it in quotes"),
-        ("name: a, annotations: {version: 1.10}", "annotations.version: must be text (got '1.1'); put it in quotes"),
-        ("name: a}\nspec: {validators: {replicas: '4'}", "must be an integer (got '4'); write it without quotes"),
-        ("name: a}\nspec: {consensus: {faultModel: crash}", "(got 'crash'); use Byzantine or Crash"),
-        ("name: a}\nspec: {validators: {template: {storage: {size: 10 GB}}}", "(got '10 GB'); write 10G"),
+        pytest.param("name: no", "(got 'False')", id="boolean-name"),
+        pytest.param("name: 12", "(got '12')", id="numeric-name"),
+        pytest.param("name: a, annotations: {version: 1.10}", "annotations.version:", id="numeric-annotation"),
+        pytest.param("name: a}\nspec: {validators: {replicas: '4'}", "(got '4')", id="quoted-integer"),
+        pytest.param("name: a}\nspec: {consensus: {faultModel: crash}", "Byzantine or Crash", id="lower-case-choice"),
+        pytest.param("name: a}\nspec: {validators: {template: {storage: {size: 10 GB}}}", "10G", id="size-unit"),
     ],
 )
-def test_the_error_for_a_misspelled_value_suggests_the_correct_form(tmp_path: Path, metadata: str, says: str) -> None:
+def test_the_error_for_a_misspelled_value_suggests_the_correct_form(
+    tmp_path: Path, metadata: str, says: str, text_snapshot: SnapshotAssertion
+) -> None:
     text = f"apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {{{metadata}}}\n"
-    assert says in "; ".join(map(str, refused(tmp_path, text)))
+    error = "; ".join(map(str, refused(tmp_path, text)))
+    assert says in error
+    assert error == text_snapshot
 
 
-def test_a_directory_without_manifests_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(RefusedManifests, match="holds no manifest"):
+def test_a_directory_without_manifests_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    with pytest.raises(RefusedManifests, match="agentworld init") as caught:
         read_manifests([tmp_path])
+    assert str(caught.value) == text_snapshot
 
 
 def test_a_huge_file_is_refused_before_it_is_parsed(tmp_path: Path) -> None:
@@ -172,15 +184,18 @@ def test_yaml_timestamps_stay_strings(tmp_path: Path) -> None:
     assert read_manifests([path]).manifests[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
 
 
-def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "package.json").write_text('{"name": "game", "version": "1.0.0", "kind": "reducer"}')
     with pytest.raises(RefusedManifests) as refused:
         read_manifests([tmp_path])
     (problem,) = refused.value.complaints
-    assert "is no manifest" in str(problem)
+    assert "package.json" in str(problem)
+    assert str(problem) == text_snapshot
 
 
-def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(tmp_path: Path) -> None:
+def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in ("pager", "typed")]
     world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
     store = {"bucket": "worlds", "secretRef": {"name": "s3"}}
@@ -204,7 +219,8 @@ def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(tmp_p
     }
     assert "sesame" not in repr(reading)
     (notice,) = reading.notices
-    assert "Secret tls is of another API" in notice
+    assert "Secret tls " in notice
+    assert notice == text_snapshot
     for wrong in ({"data": {"token": "sesame!"}}, {"stringData": {"token": 815}}, {"data": "sesame!"}):
         with pytest.raises(RefusedManifests) as caught:
             read(secret("pager", **wrong))

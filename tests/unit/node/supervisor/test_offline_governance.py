@@ -9,6 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.membership.drafts import Draft, read_draft
@@ -58,6 +59,7 @@ def begin(folder: Path) -> OneMachine:
 
 async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports_how_many_remain(
     tmp_path: Path,
+    text_snapshot: SnapshotAssertion,
 ) -> None:
     machine = begin(tmp_path)
     await machine.settle()
@@ -67,7 +69,8 @@ async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports
     state = await machine.passes(4)
     assert machine.chain.offered == []
     (problem,) = state.problems
-    assert "directory epoch 2 of world aurora (add aurora-1) waits for signatures: 2 more of" in problem
+    assert all(part in problem for part in ("epoch 2", "add aurora-1", "2 more of"))
+    assert problem == text_snapshot
     assert f"agentworld governance sign {tmp_path}/unsigned/directory-2.cbor --key KEY" in problem
     sign(tmp_path, ADA)
     # The supervisor is killed, and the next one continues with the same draft.
@@ -147,11 +150,12 @@ async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_ke
 
 
 @pytest.mark.slow
-async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path) -> None:
+async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     home = WorldDir(tmp_path)
     home.prepare()
     home.record_public_key("ada", 1, ADA.public_key.hex(), asked=1)
-    with pytest.raises(InvalidField, match="generation 2 of ada needs another key"):
+    with pytest.raises(InvalidField, match="generation 2 of ada") as caught:
         home.record_public_key("ada", 2, ADA.public_key.hex(), asked=2)
+    assert str(caught.value) == text_snapshot
     home.record_public_key("ada", 2, BOB.public_key.hex(), asked=2)
     assert [key.key_id for key in home.ring("ada").generations] == [ADA.key_id, BOB.key_id]

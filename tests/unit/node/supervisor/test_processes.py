@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.supervisor import processes
 from agentworld_node.supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
@@ -39,7 +40,9 @@ def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path)
     assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).started_recently
 
 
-async def test_a_failed_start_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_start_is_reported_and_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     seen: list[str] = []
     errors = [OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "config.json")), KeyError("port")]
 
@@ -64,9 +67,9 @@ async def test_a_failed_start_is_reported_and_retried(tmp_path: Path, monkeypatc
         await process.stop()
 
     assert process.starts == 2
-    assert "cannot be started: path: No space left on device" in seen[1]
+    assert "path: No space left on device" in seen[1]
     assert str(tmp_path / "config.json") in seen[1]
-    assert "free space or enlarge the volume" in seen[1]
+    assert seen[1] == text_snapshot
     assert "unexpected KeyError" in seen[2]
 
 
@@ -104,7 +107,7 @@ async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path,
     finally:
         await process.stop()
     assert before_starts[: len(stuck)] == stuck
-    assert process.last_error == f"ended with exit code 1: {said}"
+    assert process.last_error.endswith(f"exit code 1: {said}")
 
 
 def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

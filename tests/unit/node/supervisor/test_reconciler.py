@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
 from agentworld_core.errors import StateMismatch
@@ -103,14 +104,18 @@ async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_
     assert [path.name for path in sorted((tmp_path / "nodes/aurora-0/keys").iterdir())] == ["active", "g2.pem"]
 
 
-async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(tmp_path: Path) -> None:
+async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.chain.behind.add("aurora-4")
     machine.edit(world(5))
     state = await machine.passes(5)
     assert (state.members, state.nodes[4].phase) == (4, "Syncing")
-    assert "Joining: syncing before they vote: aurora-4" in state.notes
+    (note,) = [note for note in state.notes if note.startswith("Joining: ")]
+    assert "aurora-4" in note
+    assert note == text_snapshot
     machine.chain.behind.clear()
     assert (await machine.settle()).nodes[4].phase == "Voting"
 
@@ -170,28 +175,34 @@ async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_list
     assert [(item.applied_by, item.pending_nodes) for item in state.revocations] == [(4, ())]
 
 
-async def test_refused_changes_are_reported_as_problems_with_a_remedy(tmp_path: Path) -> None:
+async def test_refused_changes_are_reported_as_problems_with_a_remedy(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     machine = OneMachine(tmp_path, declared(world(3)))
     await machine.settle()
     machine.chain.refuses = StateMismatch("is not what follows")
     lost = machine.home.ring("aurora-governance").active_key_id
     machine.edit(key(generation=2), governance(revoked=[{"keyId": lost}]))
     problems = (await machine.passes(4)).problems
-    assert any("no node takes the next directory" in problem for problem in problems)
-    assert any(f"key {lost} is not revoked" in problem and "spec.generation" in problem for problem in problems)
+    assert any("is not what follows" in problem for problem in problems)
+    assert any(f"key {lost}" in problem and "spec.generation" in problem for problem in problems)
+    assert problems == text_snapshot
     machine.edit(world(1))
     assert any("aurora-1, aurora-2 may not leave" in item for item in (await machine.once()).problems)
 
 
 @pytest.mark.slow
-async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(tmp_path: Path) -> None:
+async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     assert machine.home.reached() == 10
     machine.home.save_reached(25)
     machine.restart()
     (lost,) = {says for says in (await machine.passes(2)).problems if says.startswith("BlocksLost")}
-    assert "the blocks from 11 to 25" in lost
+    assert "11 to 25" in lost
+    assert lost == text_snapshot
     assert 'agentworld.dev/continue-at: "10"' in lost
     machine.edit(world(4, annotations={"agentworld.dev/continue-at": "9"}))
     await machine.passes(2)
@@ -243,7 +254,9 @@ async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
         assert settings.secrets_folder == str(machine.home.secrets_folder)
 
 
-async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_referenced(tmp_path: Path) -> None:
+async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_referenced(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     def revocation(*names: str) -> dict[str, Any]:
         sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in names]
         return {"delivery": {"sinks": sinks}}
@@ -252,7 +265,8 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
     await machine.settle()
     secrets = machine.declared.world.spec.secrets
     (lacking,) = machine.home.save_secrets({"pager_token": b"sesame"}, secrets)
-    assert "no entry token of Secret mail" in lacking
+    assert "token of Secret mail" in lacking
+    assert lacking == text_snapshot
     assert machine.home.save_secrets({"mail_token": b"open"}, secrets) == []
     pager = machine.home.secrets_folder / "pager_token"
     assert (pager.read_bytes(), pager.stat().st_mode & 0o777) == (b"sesame", 0o600)
@@ -375,11 +389,12 @@ def only_changes(killing: Callable[..., Any], write: Callable[..., bool]) -> Cal
     return wrapper
 
 
-def test_a_directory_with_unrelated_files_is_refused(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
-    with pytest.raises(Exception, match="holds no world"):
+    with pytest.raises(Exception, match="--data") as caught:
         WorldDir(tmp_path).prepare()
+    assert str(caught.value) == text_snapshot
 
 
 async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path: Path) -> None:
@@ -396,7 +411,9 @@ async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path
     assert (await machine.settle()).problems == ()
 
 
-async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(tmp_path: Path) -> None:
+async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     gone = [tmp_path / "keys" / "aurora-1" / "g1.pem", tmp_path / "nodes" / "aurora-1" / "keys" / "g1.pem"]
@@ -404,7 +421,8 @@ async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation
         path.unlink()
 
     state = await machine.once()
-    assert any(f"{gone[0]} is gone" in problem for problem in state.problems)
+    (problem,) = [problem for problem in state.problems if str(gone[0]) in problem]
+    assert problem == text_snapshot
     assert (await machine.settle()).problems == ()
     assert [path.exists() for path in gone] == [False, False]
     assert [*machine.home.signers("aurora-1")] == [2]
@@ -421,7 +439,7 @@ async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(t
     assert [machine.home.signers(name)[1].key_id for name in before if name != "aurora-governance"] == [
         key_id for name, key_id in before.items() if name != "aurora-governance"
     ]
-    assert any(f"{tmp_path}/keys/aurora-governance/g1.pem is gone" in problem for problem in state.problems)
+    assert any(f"{tmp_path}/keys/aurora-governance/g1.pem is missing" in problem for problem in state.problems)
     assert {report.voting for report in machine.poller.reports.values()} == {True}
 
     (aside / "aurora-governance").rename(tmp_path / "keys" / "aurora-governance")

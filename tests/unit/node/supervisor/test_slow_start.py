@@ -111,7 +111,7 @@ async def test_status_shows_the_task_of_a_starting_node(
     state = await machine.passes(2)
     (node,) = [node for node in state.nodes if node.node_id == "aurora-1"]
     assert (node.phase, node.is_loading, REBUILDING in node.message) == (phase, not is_stalled, True)
-    assert "does not answer" not in str(state)
+    assert "not responding" not in str(state)
 
 
 def test_the_log_of_up_has_a_line_for_every_ten_percent() -> None:

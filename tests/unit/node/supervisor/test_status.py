@@ -8,6 +8,7 @@ import json
 
 import pytest
 from rich.console import Console
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import StorageSummary
 from agentworld_node.cli.world_view import PlainView, headline, key_rows, world_table
@@ -60,26 +61,29 @@ def test_a_change_of_height_alone_is_not_described() -> None:
     assert after(height=8, state_root="00" * 32, nodes=(dataclasses.replace(NODE, height=8),)) == []
 
 
-def test_each_significant_change_is_described_in_one_line() -> None:
+def test_each_significant_change_is_described_in_one_line(text_snapshot: SnapshotAssertion) -> None:
     assert after(nodes=(dataclasses.replace(NODE, phase="Failed", message="exit code 3"),)) == [
         "validator aurora-0: failed (exit code 3)"
     ]
-    assert after(nodes=(dataclasses.replace(NODE, restarts=1),)) == ["validator aurora-0 was started again"]
     assert after(nodes=()) == ["validator aurora-0 has left"]
-    assert after(writer="aurora-1", term=2) == ["aurora-1 writes, term 2"]
-    assert after(epoch=2) == ["directory epoch 2 is in force"]
-    assert after(keys=(dataclasses.replace(KEY, active_key_id="c" * 32),)) == [
-        f"aurora-0 signs with the key {'c' * 32}"
-    ]
+    for (line,), names in (
+        (after(nodes=(dataclasses.replace(NODE, restarts=1),)), ["validator aurora-0"]),
+        (after(writer="aurora-1", term=2), ["aurora-1", "term 2"]),
+        (after(epoch=2), ["epoch 2"]),
+        (after(keys=(dataclasses.replace(KEY, active_key_id="c" * 32),)), ["aurora-0", "c" * 32]),
+    ):
+        assert all(name in line for name in names)
+        assert line == text_snapshot
     assert after(keys=(dataclasses.replace(KEY, active_key_id=""),)) == []
     assert after(problems=("disk full",)) == ["problem: disk full"]
     assert after(notes=("waiting",)) == ["waiting"]
-    assert after(phase="NoQuorum") == ["world aurora: noquorum"]
+    assert after(phase="NoQuorum") == ["world aurora: no quorum"]
     assert after(progress="idle: no actions wait") == []
     stuck = dataclasses.replace(STATE, stalled=True, progress="no validator holds the writer lease")
-    assert describe_changes(stuck, STATE) == ["no longer stalled"]
-    solved = describe_changes(dataclasses.replace(STATE, problems=("disk full",)), STATE)
-    assert solved == ["no longer: disk full"]
+    (resumed,) = describe_changes(stuck, STATE)
+    (solved,) = describe_changes(dataclasses.replace(STATE, problems=("disk full",)), STATE)
+    assert "disk full" in solved
+    assert [resumed, solved] == text_snapshot
 
 
 def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it() -> None:
@@ -95,7 +99,7 @@ def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it() -
     assert after(revocations=(fewer,)) == [], "who has left need not confirm"
 
 
-def test_the_plain_view_prints_one_line_per_change() -> None:
+def test_the_plain_view_prints_one_line_per_change(text_snapshot: SnapshotAssertion) -> None:
     lines: list[str] = []
     view = PlainView(lines.append)
     view.show(STATE)
@@ -103,8 +107,9 @@ def test_the_plain_view_prints_one_line_per_change() -> None:
     view.show(dataclasses.replace(STATE, height=8, epoch=2))
 
     assert len(lines) == 2
-    assert lines[0].endswith("height 7, writer aurora-0 (term 1), validators 1/1, epoch 1, state root " + "cd" * 32)
-    assert lines[1].endswith("directory epoch 2 is in force")
+    assert all(part in lines[0] for part in ("height 7", "aurora-0 (term 1)", "1/1", "epoch 1", "cd" * 32))
+    assert "epoch 2" in lines[1]
+    assert [line.split(" ", 2)[2] for line in lines] == text_snapshot
 
 
 def test_the_plain_view_prints_the_problems_of_the_first_state() -> None:
@@ -145,13 +150,15 @@ def test_the_state_of_another_version_is_read_despite_unknown_and_missing_fields
     assert WorldState.from_dict(told) == STATE
 
 
-def test_the_table_escapes_markup_in_node_messages() -> None:
+def test_the_table_escapes_markup_in_node_messages(text_snapshot: SnapshotAssertion) -> None:
     failed = dataclasses.replace(NODE, phase="Failed", message="it said [/red] and [bold]")
     console = Console(width=160, record=True, file=io.StringIO())
     console.print(world_table(dataclasses.replace(STATE, nodes=(failed,), pending_epoch=2)))
     text = console.export_text()
 
-    assert "World aurora: running, height 7, writer aurora-0 (term 1), validators 1/1, epoch 1 (2 on its way)" in text
+    title = text.splitlines()[0].strip()
+    assert all(part in title for part in ("World aurora", "height 7", "aurora-0 (term 1)", "1/1", "epoch 1", "2"))
+    assert title == text_snapshot
     assert "Failed" in text
     assert "it said [/red] and [bold]" in text
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
@@ -36,7 +37,7 @@ async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converge
     assert not supervisor.state.settled
 
 
-async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path) -> None:
+async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     supervisor = Supervisor(tmp_path)
@@ -45,7 +46,8 @@ async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path) -> None:
     for key_id, told in ((held, False), ("ab" * 16, True)):
         given = parse_documents([("more.yaml", key(revoked=[{"keyId": key_id}]))]).manifests
         notices = supervisor.apply(given, dry_run=True).notices
-        assert any(f"revokes nothing: {key_id}" in notice for notice in notices) is told
+        assert any(key_id in notice for notice in notices) is told
+        assert [notice for notice in notices if key_id in notice] == text_snapshot
 
 
 @pytest.mark.parametrize(("rules", "told"), [({"rules": 1}, True), ({}, False)], ids=["older", "new"])
@@ -65,10 +67,13 @@ async def test_missing_libp2p_is_an_error_if_requested_and_a_notice_for_an_older
         notices(libp2p=True)
 
 
-def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_command(tmp_path: Path) -> None:
+def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_command(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).manifests
-    with pytest.raises(InvalidField, match=r"spec.restore: counts on Kubernetes.*run `agentworld restore`"):
+    with pytest.raises(InvalidField, match=r"spec.restore: .*`agentworld restore`") as caught:
         Supervisor(tmp_path).preview(given)
+    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.slow
@@ -89,7 +94,7 @@ async def test_manifests_that_replace_lost_ones_cannot_remove_validators_or_keys
     stored = tmp_path / "world.json"
     stored.unlink(missing_ok=True) if damage is None else stored.write_bytes(damage)
 
-    for wrong, told in ((world(1), "aurora-1, aurora-2, aurora-3 may not"), (world(4), "MembershipKey first-key")):
+    for wrong, told in ((world(1), "remove aurora-1, aurora-2, aurora-3"), (world(4), "MembershipKey first-key")):
         with pytest.raises(RefusedManifests, match=told):
             Supervisor(tmp_path).preview(parse_documents([("again.yaml", wrong)]).manifests)
     Supervisor(tmp_path, port=0).preview(first.items)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_node.supervisor.desired import unsupported_fields
@@ -49,9 +50,11 @@ def test_kubernetes_only_fields_are_listed() -> None:
     ]
 
 
-def test_a_secret_ref_is_reported_with_the_file_that_replaces_it() -> None:
+def test_a_secret_ref_is_reported_with_the_file_that_replaces_it(text_snapshot: SnapshotAssertion) -> None:
     lines = unsupported_fields(parse_manifest(key(secretRef={"name": "mine"})))
     assert paths(lines) == ["spec.secretRef"]
-    assert lines[0].endswith("on one machine: the key is the file g<generation>.pem of the key's folder")
+    assert "g<generation>.pem" in lines[0]
     validator = resource("Validator", "v", world="aurora", identity={"secretRef": {"name": "mine"}})
-    assert "the identity is the node's identity.pem" in unsupported_fields(parse_manifest(validator))[0]
+    identity_lines = unsupported_fields(parse_manifest(validator))
+    assert "identity.pem" in identity_lines[0]
+    assert [*lines, *identity_lines] == text_snapshot

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable
 from agentworld_node.supervisor import processes, waiting
@@ -24,7 +25,7 @@ time.sleep(60)
 
 @pytest.mark.slow
 async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_can_be_stopped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     # This process stands in for the supervisor.
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220
@@ -32,14 +33,19 @@ async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_ca
         assert holder.stdout.readline() == b"held\n"
         monkeypatch.setattr(waiting, "PROBLEM_TIMEOUT_SECONDS", 0.0)
         monkeypatch.setattr(processes, "MIN_FREE_BYTES", 1 << 62)
-        with pytest.raises(waiting.WorldFailed, match=f"no room on the disk of {tmp_path}.*agentworld down --data"):
+        with pytest.raises(waiting.WorldFailed, match=f"disk .*{tmp_path}.*agentworld down --data") as caught:
             await waiting.until_running(tmp_path, holder, tmp_path / "out")
+        assert str(caught.value) == text_snapshot
         assert await waiting.stop_world(tmp_path)
         assert not is_running(tmp_path)
 
 
-async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log(tmp_path: Path) -> None:
+async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - exits immediately
         supervisor.wait()
-    with pytest.raises(NotAvailable, match=r"^the world was reset while it started; start it again$"):
+    with pytest.raises(NotAvailable, match="reset") as caught:
         await waiting.until_running(tmp_path, supervisor, tmp_path / "out")
+    assert str(tmp_path) not in str(caught.value)
+    assert str(caught.value) == text_snapshot

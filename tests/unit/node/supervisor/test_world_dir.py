@@ -6,12 +6,14 @@ import dataclasses
 import errno
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
 from agentworld_client.util.os_errors import SystemRefused
@@ -43,11 +45,14 @@ def found(folder: Path, name: str) -> list[Path]:
     return list(folder.rglob(name))
 
 
-def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
-    with pytest.raises(InvalidField, match=r"--data: is not empty and holds no world .*; name an empty folder"):
+    with pytest.raises(InvalidField, match="--data: ") as caught:
         WorldDir(tmp_path).prepare()
+    assert str(caught.value) == text_snapshot
 
 
 def test_a_path_that_is_a_file_is_refused(tmp_path: Path) -> None:
@@ -77,21 +82,23 @@ def test_a_lost_key_ring_file_is_rebuilt_from_the_keys(tmp_path: Path) -> None:
     assert machine.home.ring("aurora-0") == ring
 
 
-def test_a_newer_format_is_not_reported_as_damage(tmp_path: Path) -> None:
+def test_a_newer_format_is_not_reported_as_damage(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     (tmp_path / "world.json").write_text('{"format": 2, "manifests": []}')
-    with pytest.raises(NewerFormat, match="nothing is damaged"):
+    with pytest.raises(NewerFormat) as caught:
         WorldDir(tmp_path).manifests()
+    assert str(caught.value) == text_snapshot
 
 
-@pytest.mark.parametrize(
-    ("name", "remedy"), [("world.json", "give the manifests again"), ("genesis.cbor", "restore it from a backup")]
-)
-def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(tmp_path: Path, name: str, remedy: str) -> None:
+@pytest.mark.parametrize(("name", "remedy"), [("world.json", "agentworld up -f"), ("genesis.cbor", "backup")])
+def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(
+    tmp_path: Path, name: str, remedy: str, text_snapshot: SnapshotAssertion
+) -> None:
     home = WorldDir(tmp_path)
     write_file(tmp_path / name, b"{damaged")
 
-    with pytest.raises(InvalidField, match=f"is damaged: .*; {remedy}") as caught:
+    with pytest.raises(InvalidField, match=f"is damaged: .*; .*{remedy}") as caught:
         _ = (home.manifests(), home.genesis())
+    assert caught.value.remedy == text_snapshot
     assert caught.value.field == str(tmp_path / name)
 
 
@@ -130,12 +137,13 @@ def test_unknown_fields_in_a_node_configuration_are_ignored(tmp_path: Path) -> N
     assert machine.home.node_config("aurora-0") == known
 
 
-def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path) -> None:
+def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     machine = OneMachine(tmp_path / "world", declared(world(1)))
     shutil.rmtree(tmp_path / "world")
 
-    with pytest.raises(SystemRefused, match="a file of the world cannot be written: No such file or directory"):
+    with pytest.raises(SystemRefused, match="No such file or directory") as caught:
         machine.home.save_manifests([])
+    assert str(caught.value) == text_snapshot
     with pytest.raises(SystemRefused):
         machine.home.identity("aurora-1")
     with pytest.raises(SystemRefused):
@@ -143,22 +151,28 @@ def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path) -> None:
     assert not (tmp_path / "world").exists()
 
 
-def test_a_file_system_without_symlinks_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_system_without_symlinks_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr("os.symlink", refuse)
-    with pytest.raises(InvalidField, match="--data: is on a disk that has no links"):
+    with pytest.raises(InvalidField, match="--data: ") as caught:
         WorldDir(tmp_path / "world").prepare()
+    assert str(caught.value) == text_snapshot
 
 
-def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(tmp_path: Path) -> None:
+def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(
+    tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     write_file(tmp_path / "nodes/aurora-0/data/log/1.wal", b"blocks")
     machine.home.genesis_file.unlink()
 
-    with pytest.raises(InvalidField, match="is missing, and the nodes have blocks of its world"):
+    with pytest.raises(InvalidField, match="genesis") as caught:
         machine.restart()
+    assert str(caught.value) == text_snapshot
 
 
 def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
@@ -169,14 +183,15 @@ def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
     assert [item.name for item in path.parent.iterdir()] == ["file"]
 
 
-def test_one_supervisor_holds_the_lock(tmp_path: Path) -> None:
+def test_one_supervisor_holds_the_lock(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     first, second = SupervisorLock(tmp_path), SupervisorLock(tmp_path)
     assert not is_running(tmp_path)
     first.acquire()
 
     assert is_running(tmp_path)
-    with pytest.raises(AlreadyRuns, match=r"a supervisor \(process \d+\) runs the world of this folder already"):
+    with pytest.raises(AlreadyRuns, match=r"process \d+") as caught:
         second.acquire()
+    assert re.sub(r"\d+", "<pid>", caught.value.message) == text_snapshot
     first.release()
     second.acquire()
     second.release()
@@ -231,12 +246,13 @@ def test_unknown_fields_in_the_supervisor_record_are_ignored(tmp_path: Path) -> 
     lock.release()
 
 
-def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path) -> None:
+def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     write_record(tmp_path, RECORD)
     assert (tmp_path / "supervisor.json").stat().st_mode & 0o777 == 0o600
     assert find_supervisor(tmp_path) is None
-    with pytest.raises(NotAvailable, match="no supervisor runs the world of this folder"):
+    with pytest.raises(NotAvailable, match="agentworld up --data") as caught:
         running_supervisor(tmp_path)
+    assert str(caught.value) == text_snapshot
 
     lock = SupervisorLock(tmp_path)
     lock.acquire()
@@ -270,10 +286,13 @@ def test_free_ports_are_below_the_ephemeral_range() -> None:
     assert port < max(lowest, 32_768)
 
 
-def test_a_missing_loopback_address_is_reported_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_loopback_address_is_reported_with_a_remedy(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     monkeypatch.setattr("agentworld_node.supervisor.ports.LOOPBACK", "192.0.2.1")
-    with pytest.raises(NotAvailable, match=r"no address 192\.0\.2\.1") as caught:
+    with pytest.raises(NotAvailable, match=r"192\.0\.2\.1") as caught:
         free_port()
+    assert str(caught.value) == text_snapshot
     assert caught.value.remedy
 
 

@@ -154,7 +154,13 @@ class TestApiAndCli:
             assert (await invoke("show", "ffff" + key, "--gateway", node.url)).exit_code == FAILED
             assert (await invoke("show", key, "--save", tmp_path, "--gateway", node.url)).exit_code == FAILED
             genesis = node.node.ledger.genesis_hash
-            await self.of_a_status(found, tmp_path, source=node.url, facts=row | {"epoch": 1, "genesis": genesis})
+            await self.of_a_status(
+                found,
+                tmp_path,
+                source=node.url,
+                facts=row | {"epoch": 1, "genesis": genesis},
+                text_snapshot=text_snapshot,
+            )
 
         checked = await invoke("check", saved, "--genesis", genesis, "--output", "json")
         assert json.loads(checked.output) == row | {"epoch": 1, "genesis": genesis}
@@ -170,7 +176,15 @@ class TestApiAndCli:
         saved.write_bytes(b"garbage")
         assert (await invoke("check", saved)).exit_code == FAILED
 
-    async def of_a_status(self, found: Equivocation, folder: Path, *, source: str, facts: dict[str, object]) -> None:
+    async def of_a_status(
+        self,
+        found: Equivocation,
+        folder: Path,
+        *,
+        source: str,
+        facts: dict[str, object],
+        text_snapshot: SnapshotAssertion,
+    ) -> None:
         """Check evidence that consists only of the two votes, against the membership directories of a source.
 
         The source is not trusted any more than an evidence file is.
@@ -181,6 +195,7 @@ class TestApiAndCli:
         checked = await invoke("check", alone, "--source", source, "--genesis", genesis, "--output", "json")
         assert json.loads(checked.output) == facts
         unpinned = await invoke("check", alone, "--source", source)
+        assert "--genesis-hash" in unpinned.output
         assert " ".join(unpinned.output.split()) == text_snapshot
         assert (await invoke("check", alone, "--source", source, "--genesis", "0" * 64)).exit_code == NOT_VERIFIED
         bad = dataclasses.replace(found, first=dataclasses.replace(found.first, height=6))

@@ -112,7 +112,9 @@ async def test_complete_directories_with_different_signatures_do_not_split_a_wor
 
 
 @pytest.mark.slow
-async def test_the_status_of_a_party_names_the_mismatch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_status_of_a_party_names_the_mismatch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
     report = SharedPoller._report
 
     def report_with_mismatch(*arguments):
@@ -125,4 +127,6 @@ async def test_the_status_of_a_party_names_the_mismatch(tmp_path: Path, monkeypa
     await world.rounds(2)
     reason, message = world["ada"].condition("Degraded")
     assert reason == "GenesisMismatch"
-    assert f"{'ab' * 32} at bo-0" in message
+    assert "ab" * 32 in message
+    assert "bo-0" in message
+    assert message == text_snapshot

@@ -276,7 +276,7 @@ def test_suspicious_subscription_gets_a_warning(
     ("words", "says"),
     [
         (("module", "publish", "nowhere.wasm", "--manifest", str(MANIFEST)), "nowhere.wasm"),
-        (("module", "publish", str(COUNTER), "--manifest", str(COUNTER)), "counter.wasm"),
+        (("module", "publish", str(COUNTER), "--manifest", str(COUNTER)), "--manifest"),
         (("proposal", "approve", "7"), "7"),
         (("proposal", "create", str(MANIFEST)), "changes"),
     ],
