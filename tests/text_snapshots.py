@@ -22,7 +22,7 @@ from syrupy.assertion import SnapshotAssertion
 
 ROOT = Path(__file__).parents[1]
 
-# Patterns of values that differ between runs, each with its placeholder. A test that depends on one asserts it directly.
+# Values that differ between runs, each with its placeholder. A test that depends on one asserts it directly.
 VOLATILE_VALUES = (
     (re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?(\.\d+)?(Z|\+00:00| UTC)?"), "<time>"),
     (re.compile(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"), "<uid>"),

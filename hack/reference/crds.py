@@ -408,7 +408,7 @@ def helm_template(source: str) -> str:
 
 def outputs() -> dict[Path, bytes]:
     """Return the expected content of the CRD files and of the chart's CRD templates, by path."""
-    files = {}
+    files: dict[Path, bytes] = {}
     for kind in KINDS:
         name, text = f"{kind.spec.__name__.lower()}.yaml", as_yaml(kind)
         files |= {CRDS / name: text.encode(), TEMPLATES / name: helm_template(text).encode()}

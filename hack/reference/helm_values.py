@@ -44,7 +44,10 @@ def copy_descriptions(values_text: str, schema: Schema) -> None:
     """
     fields = dict(_walk(schema, ""))
     lines = values_text.splitlines()
-    for path, line_number in _key_lines(yaml.compose(values_text, Loader=yaml.SafeLoader), ""):
+    root = yaml.compose(values_text, Loader=yaml.SafeLoader)
+    if root is None:
+        raise SystemExit("values.yaml is empty")
+    for path, line_number in _key_lines(root, ""):
         if path not in fields:
             raise SystemExit(f"values.yaml: {path} is not in values.schema.json")
         if comment := _comment_above(lines, line_number):

@@ -1,6 +1,6 @@
 """Test vectors for verifiers: valid and invalid blocks, membership directories and genesis documents.
 
-Each invalid vector breaks one rule of "What a verifier checks" in docs/reference/wire-format.md. The enclosing signatures and
+Each invalid vector breaks one of the verification rules in docs/reference/wire-format.md. The enclosing signatures and
 votes are then created again, so that only this rule can reject it. The expected verdicts come from our own verifier.
 """
 

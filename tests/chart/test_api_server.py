@@ -7,8 +7,8 @@ import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 import yaml
+from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world

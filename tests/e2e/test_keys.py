@@ -109,7 +109,7 @@ def test_revoked_key_is_rejected_by_all_nodes_and_replaced(
 
 
 def governance_key(aurora: RunningWorld) -> Ed25519Signer:
-    """Return the active governance key, read from its Secret as docs/guides/governance.md describes."""
+    """Return the active governance key, read from its Secret as docs/operations/key-rotation.md describes."""
     rows = aurora.namespace.status("awk", "aurora-governance")["keys"]
     generation = next(row["generation"] for row in rows if row["state"] == "Active")
     secret = aurora.namespace.get("secret", f"aurora-governance-g{generation}")

@@ -75,7 +75,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "--rules",
         type=int,
         default=MAX_PROTOCOL_VERSION,
-        help="protocol version of the world; with --code, one that the older nodes support (docs/operations/upgrades.md)",
+        help="protocol version of the world; with --code, one that the older nodes support",
     )
     parser.add_argument("--clients", type=int, default=6, help="agents that act (default: 6)")
     parser.add_argument("--patience", type=float, default=30.0, help="seconds in which it has to be well again")
