@@ -16,6 +16,14 @@ from tests.compat.conftest import ReleasedWorld
 from tests.compat.observe import Ended, observe, observe_routes
 from tests.compat.surface import current, is_kept, recorded
 
+# Released constants that hold prose. Like every message they may be reworded, but they must remain strings.
+MESSAGE_CONSTANTS = (
+    "agentworld_client.bucket_pages.NOT_WHOLE",
+    "agentworld_client.mcp_server.INSTRUCTIONS",
+    "agentworld_client.object_store.OTHER_OBJECTS",
+    "agentworld_client.status.NO_KEYS",
+)
+
 
 async def test_released_client_program_still_works(relic: ReleasedWorld) -> None:
     await client.main(relic.gateway, relic.folder / "ada.pem")
@@ -24,6 +32,9 @@ async def test_released_client_program_still_works(relic: ReleasedWorld) -> None
 def test_every_released_name_exists_and_is_backward_compatible() -> None:
     now = current()
     changed = {name: (form, now.get(name)) for name, form in recorded().items() if not is_kept(form, now.get(name))}
+    for name in MESSAGE_CONSTANTS:
+        assert now[name].startswith(("'", '"')), name
+        changed.pop(name, None)
     assert changed == {}
 
 
