@@ -89,6 +89,19 @@ KEY_READY = "KeyReady"
 #: blocked, the reason names the cause instead, such as `NodesUnreachable`, `Paused` or `Hibernated`.
 ROTATING = "Rotating"
 
+#: World (False): The operator is applying a change, or the World is not ready, so deployment tools wait. See
+#: docs/operations/deployment-status.md.
+#: Validator (False): The validator is starting, joining, leaving or being updated.
+#: MembershipKey (False): The key is being created, a rotation has not switched to the new key, or a revocation is not
+#: confirmed.
+RECONCILING = "Reconciling"
+
+#: World (False): The manifest cannot take effect until you fix the cause, so deployment tools report a failure. The
+#: operator keeps retrying.
+#: Validator (False): The validator cannot start, or a change cannot be applied to it.
+#: MembershipKey (False): The key cannot be created, rotated or revoked.
+STALLED = "Stalled"
+
 # Reasons of the condition Rotating, in the order of a rotation. The steps that wait are named by the rotation
 # planner, in agentworld_core.membership.rotation.
 
@@ -488,6 +501,18 @@ def false(kind: str, reason: str = AS_EXPECTED, message: str = "") -> Condition:
 def unknown(kind: str, reason: str, message: str) -> Condition:
     """Create a condition of type ``kind`` with the status Unknown."""
     return Condition(type=kind, status=UNKNOWN, reason=reason, message=message)
+
+
+def kstatus_conditions(*, reconciling: Condition | None = None, stalled: Condition | None = None) -> list[Condition]:
+    """Return the conditions Reconciling and Stalled, with the reason and message of the conditions that cause them.
+
+    Stalled takes precedence. Both must never be True together, because kstatus obeys whichever comes first in the list.
+    """
+    if stalled is not None:
+        return [false(RECONCILING, stalled.reason), true(STALLED, stalled.reason, stalled.message)]
+    if reconciling is not None:
+        return [true(RECONCILING, reconciling.reason, reconciling.message), false(STALLED)]
+    return [false(RECONCILING), false(STALLED)]
 
 
 def serialize_conditions(found: Iterable[Condition], before: StoredConditions, *, now_ms: int) -> list[dict[str, Any]]:
