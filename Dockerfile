@@ -53,10 +53,11 @@ RUN mkdir /opt/native \
  && pip --python /opt/agent-world/bin/python install --prefix /opt/native /wheels/*.whl \
  || { echo "nodes do without this package: --build-arg NATIVE= leaves it out"; exit 1; }
 
-# Include libp2p, so that a World from an earlier release keeps running while its pods are replaced.
+# Besides the node, the lock file covers the MCP server and libp2p. With libp2p, a World from an earlier release keeps
+# running while its pods are replaced.
 FROM builder AS node-dependencies
-COPY requirements/libp2p.lock requirements/
-RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/libp2p.lock \
+COPY requirements/node-image.lock requirements/
+RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/node-image.lock \
  && /opt/build/bin/pip --python /opt/agent-world/bin/python install /wheels/*.whl
 
 FROM builder AS operator-dependencies

@@ -212,14 +212,14 @@ def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
     assert not unmet, f"run make lock: requirements/{lock}.lock does not satisfy {unmet}"
 
 
-@pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build"])
 def test_lock_files_agree_with_the_dev_lock(lock: str) -> None:
     everything = locked_versions("dev")
     differing = {name: version for name, version in locked_versions(lock).items() if everything.get(name) != version}
     assert not differing, f"run make lock: requirements/{lock}.lock differs from dev.lock in {differing}"
 
 
-@pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build", "dev"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "dev"])
 def test_every_locked_package_has_a_hash_and_no_url(lock: str) -> None:
     """The package index is a setting of the installing machine, so lock files must not name one."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")
