@@ -1,6 +1,7 @@
 """Fixtures of the end-to-end tests: a cluster with the operator installed, and a world that most tests share.
 
 Set E2E_CLUSTER=NAME to use the cluster of that name and leave it running, which saves minutes while working on a test.
+With E2E_INSTALLED=1 in addition, the tests use its operator as it is, and build no images.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ def cluster() -> Iterator[Cluster]:
     if kept_name is None:
         started.tool("down", "--purge")  # a killed run may have left its worlds behind
     try:
-        started.start()
+        if kept_name is None or not os.environ.get("E2E_INSTALLED"):
+            started.start()
         yield started
     finally:
         if kept_name is None:
