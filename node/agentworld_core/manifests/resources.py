@@ -1,4 +1,4 @@
-"""The resource kinds World, Validator and MembershipKey, and the parser for their manifests.
+"""The resource kinds World, Validator, MembershipKey and WorldModule, and the parser for their manifests.
 
 ``parse_manifest`` applies the defaults and validates the fields itself instead of relying on the API server. A manifest
 therefore has the same meaning under the local supervisor, and on a cluster whose CRDs are older than the operator.
@@ -32,6 +32,7 @@ from agentworld_core.manifests.fields import (
     text,
 )
 from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorSpec
+from agentworld_core.manifests.module_spec import WorldModuleSpec
 from agentworld_core.manifests.world_spec import WorldSpec
 
 GROUP = "agentworld.dev"
@@ -139,8 +140,21 @@ class MembershipKey(_ResourceBase):
     spec: MembershipKeySpec  #: Desired state of the MembershipKey.
 
 
-Resource = World | Validator | MembershipKey
-_KINDS: dict[str, type[Resource]] = {"World": World, "Validator": Validator, "MembershipKey": MembershipKey}
+@dataclass(frozen=True, kw_only=True)
+class WorldModule(_ResourceBase):
+    """WorldModule is a module of rules for a World, built from the source in a ConfigMap.
+
+    Each change is activated through the world's governance. Deleting the resource deactivates the module and keeps its
+    data.
+    """
+
+    RULES: ClassVar = (_name_rule("WorldModule"),)
+
+    spec: WorldModuleSpec  #: Desired state of the WorldModule.
+
+
+Resource = World | Validator | MembershipKey | WorldModule
+_KINDS: dict[str, type[Resource]] = {kind.__name__: kind for kind in (World, Validator, MembershipKey, WorldModule)}
 KINDS = tuple(_KINDS)
 _TYPE_CHECKS = {
     "apiVersion": required(matching(re.escape(API_VERSION), "is not a supported API version", f"use {API_VERSION}")),
@@ -149,7 +163,7 @@ _TYPE_CHECKS = {
 
 
 def parse_manifest(manifest: object) -> Resource:
-    """Parse a manifest into a World, Validator or MembershipKey with all defaults applied.
+    """Parse a manifest into a resource of its kind, with all defaults applied.
 
     Raises InvalidManifest, which lists every invalid field.
     """
@@ -161,11 +175,13 @@ def parse_manifest(manifest: object) -> Resource:
         name = metadata.get("name") if isinstance(metadata, Mapping) else None
         kind = document["kind"] if document.get("kind") in KINDS else "manifest"
         raise InvalidManifest(f"{kind} {name if is_id(name) else '(no name)'}", error.violations) from None
-    # worldId and validatorId default to the name of the resource.
+    # worldId, validatorId and moduleId default to the name of the resource.
     if isinstance(resource, World) and not resource.spec.world_id:
         return dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=resource.name))
     if isinstance(resource, Validator) and not resource.spec.validator_id:
         return dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, validator_id=resource.name))
+    if isinstance(resource, WorldModule) and not resource.spec.module_id:
+        return dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, module_id=resource.name))
     return resource
 
 

@@ -1,4 +1,4 @@
-"""The status schemas of World, Validator and MembershipKey.
+"""The status schemas of World, Validator, MembershipKey and WorldModule.
 
 The operator builds each status as a plain dictionary, so these classes are never instantiated. They declare the fields
 for the CRDs, and the list lengths to which the operator truncates a status before it writes it.
@@ -436,3 +436,21 @@ class MembershipKeyStatus:
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
     #: The operator does not set this field.
     next_attempt_time: Annotated[str, date_time, Unused()] = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorldModuleStatus:
+    """Most recently observed state of the WorldModule. The operator derives it, and rebuilds it if it is lost."""
+
+    observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
+    conditions: Conditions = ()  #: Current conditions of the WorldModule: Ready, Reconciling and Stalled.
+    version: Annotated[str, text(64)] = ""  #: Version of the module that is active in the world.
+    #: Hash of the files and parameters from which the active version was built. Not set if the active version was not
+    #: deployed from this resource.
+    source_hash: Annotated[str, text(64)] = ""
+    since_height: Number = None  #: Height of the block since which the version has been active.
+    proposal: Number = None  #: Number of the governance proposal for the latest change.
+    #: Effects of the latest change on clients, such as new, changed and removed actions. At most 32 are listed.
+    for_clients: Annotated[tuple[str, ...], items(text(1024), 32)] = ()
+    #: Governance keys or parties whose approval the open proposal still lacks.
+    missing_signatures: Annotated[tuple[str, ...], items(text(256), 64)] = ()
