@@ -305,6 +305,8 @@ def build_crd(kind: Kind) -> dict[str, Any]:
     plural = f"{name.lower()}s"
     spec = spec_schema(kind, root_rules)
     status = object_schema(kind.status, "status", root_rules)
+    # Without an observedGeneration, kstatus takes a resource that the operator has not seen yet for a finished one.
+    status["default"] = {"observedGeneration": 0}
     properties = {
         "apiVersion": {"description": f"Version of this schema: {GROUP}/{VERSION}.", "type": "string"},
         "kind": {"description": "Kind of this resource.", "type": "string"},

@@ -26,10 +26,10 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 
 # Condition types.
 
-#: World (True): Enough validators can vote, and a gateway is ready.
-#: Validator (True): The validator is voting, and its pod is ready.
+#: World (True): Enough validators can vote, and a gateway is ready. A hibernated World has no such condition.
+#: Validator (True): The validator is voting, and its pod is ready. A suspended validator has no such condition.
 #: MembershipKey (True): The key is used for signing. The condition is `Unknown` while no node confirms that the key is
-#: trusted.
+#: trusted, and absent while the World is hibernated.
 READY = "Ready"
 
 #: World (True): The genesis exists. The message contains the genesis hash.
@@ -97,7 +97,7 @@ ROTATING = "Rotating"
 RECONCILING = "Reconciling"
 
 #: World (False): The manifest cannot take effect until you fix the cause, so deployment tools report a failure. The
-#: operator keeps retrying.
+#: operator keeps retrying. The condition is `Unknown` while a new problem may still end by itself.
 #: Validator (False): The validator cannot start, or a change cannot be applied to it.
 #: MembershipKey (False): The key cannot be created, rotated or revoked.
 STALLED = "Stalled"
@@ -307,6 +307,10 @@ UNKNOWN_KEY = "UnknownKey"
 #: The Secret in `spec.secretRef` of a MembershipKey contains a key that is not in use.
 #: Action: Increment `spec.generation` to rotate to that key. See docs/operations/key-rotation.md.
 SECRET_CHANGED = "SecretChanged"  # noqa: S105 - a reason, not a secret
+
+#: A ConfigMap that `spec.genesis` refers to has changed since the genesis was created. The change has no effect.
+#: Action: Use a WorldModule to change the rules, and revert or delete the ConfigMap.
+CONFIG_MAP_CHANGED = "ConfigMapChanged"
 
 #: Pods run an outdated image or template. The rolling update is held by `spec.updateStrategy`, or is waiting for the
 #: rolling updates of other Worlds.

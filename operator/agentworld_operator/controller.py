@@ -26,6 +26,7 @@ from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTim
 from agentworld_operator.fence import fenced
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
+from agentworld_operator.plan.pod_state import is_status_current
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
@@ -513,13 +514,15 @@ def _digest(kind: str, obj: Mapping[str, Any]) -> tuple[object, ...]:
         return (*common, status.get("phase"), status.get("podIP"), str(conditions), str(waiting))
     if kind == "Deployment":
         # The conditions show whether the Deployment can create its pods.
-        return (*common, str([(item.get("type"), item.get("status")) for item in status.get("conditions") or []]))
+        conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]
+        is_updating = not is_status_current(obj) or status.get("replicas", 0) > status.get("updatedReplicas", 0)
+        return (*common, str(conditions), is_updating)
     if kind == "Service":
         # The load balancer status holds the Service's external address.
         return (*common, str(status.get("loadBalancer")))
     if kind in ("Secret", "ConfigMap"):
         return (*common, digest_of([obj.get("data"), obj.get("binaryData")]))
     if kind in OWN_KINDS:
-        # If a user removes the status, it must be written again.
-        return (*common, bool(status))
+        # If a user removes the status, it must be written again. The API server leaves its default in its place.
+        return (*common, bool(status.keys() - {"observedGeneration"}))
     return common

@@ -23,6 +23,7 @@ from agentworld_core.messages import (
     GenesisModule,
     genesis_module,
     pieces_of,
+    split_modules,
 )
 from agentworld_core.world.modules.genesis_modules import check_module, check_size
 from agentworld_core.world.modules.manifest import parse_manifest
@@ -118,6 +119,39 @@ def resolve_modules(
         except InvalidField as error:
             problems.append(error)
     return ResolvedModules((*modules, *pieces_of(state)), tuple(problems))
+
+
+def find_changed_artifacts(
+    genesis: GenesisSpec, entries: Sequence[GenesisModule], *, config_maps: Mapping[str, ArtifactSource]
+) -> tuple[str, ...]:
+    """Return a description of each file in ``config_maps`` that differs from ``entries``, those of an existing genesis.
+
+    A deleted file is not a change, because the genesis has its own copy. A file that is referred to by its content id
+    cannot change.
+    """
+    modules, state = split_modules(entries)
+    changed = []
+    for artifact in artifacts_of(genesis):
+        reference = artifact.config_map_key_ref
+        source = config_maps.get(reference.name) if reference else None
+        if reference is None or source is None or reference.key not in source.files:
+            continue
+        spec = next((item for item in genesis.modules if item.artifact == artifact), None)
+        if spec is None:
+            if source.files[reference.key] != state:
+                changed.append(f"{reference.key} in {source.description}")
+        elif not _is_module_among(spec, modules, config_maps):
+            changed.append(f"{reference.key} or its manifest in {source.description}")
+    return tuple(changed)
+
+
+def _is_module_among(
+    spec: ModuleSpec, modules: Sequence[GenesisModule], config_maps: Mapping[str, ArtifactSource]
+) -> bool:
+    try:
+        return _load_module(spec, _MODULES_FIELD, config_maps, ()) in modules
+    except InvalidField:
+        return False  # the files were valid when the genesis was created
 
 
 def _load_initial_state(

@@ -40,7 +40,9 @@ def build_world_state(
     nodes = [_validator_state(item, by_name.get(str(item["metadata"]["name"]))) for item in validators]
     voting = [node.node_id for node in nodes if node.phase == "Voting"]
     if operator_warning:
-        stale_note = ". Except for the state of the pods, this status may be out of date" if status else ""
+        stale_note = (
+            ". Except for the state of the pods, this status may be out of date" if conditions_of(world) else ""
+        )
         problems = {f"OperatorGone: {operator_warning}{stale_note}": None, **problems}
     party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
     ready = len(voting) if operator_warning else counts.get("ready") or 0
@@ -98,6 +100,7 @@ def _validator_state(validator: Mapping[str, Any], pod: Mapping[str, Any] | None
     status, name = validator.get("status") or {}, str(validator["metadata"]["name"])
     unhealthy = [row for row in conditions_of(validator) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
     unhealthy += [row for row in conditions_of(validator) if row["type"] == reasons.READY and row["status"] != TRUE]
+    unhealthy += [row for row in conditions_of(validator) if row.get("reason") == reasons.SUSPENDED]
     # The operator removes the phase while it does not poll the node.
     phase = status.get("phase") or ("Unknown" if status.get("pod") else "Pending")
     message = unhealthy[0]["message"] if unhealthy else ""

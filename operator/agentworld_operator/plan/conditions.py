@@ -17,23 +17,39 @@ from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.facts import WorldFacts
+from agentworld_operator.plan.kstatus import Progress
+from agentworld_operator.plan.progress import world_progress
 from agentworld_operator.resources import objects
 
 
 def world_conditions(
     facts: WorldFacts, stored: StoredConditions, *, waits: Sequence[Mapping[str, Any]]
-) -> tuple[list[Condition], list[dict[str, str]]]:
-    """Return all conditions of a World, and the new value of ``status.waits``.
+) -> tuple[list[Condition], list[dict[str, str]], Progress]:
+    """Return the health conditions of a World, the new value of ``status.waits``, and its progress.
 
-    That field holds a deadline for each change that the World waits for, such as a rollout. ``stored`` and ``waits``
-    are the conditions and deadlines from the previous reconcile.
+    ``status.waits`` holds a deadline for each change that the World waits for, such as a rollout. ``stored`` and
+    ``waits`` are the conditions and deadlines from the previous reconcile.
     """
     rollout = [*_rollout_findings(facts)]
     # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
     active_rollout = [finding for finding in rollout if finding.status == TRUE]
     findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
-    deadlines = check_deadlines(facts, findings, waits, other_waits=_waits_for_cluster(facts, findings))
-    return merge_findings([*findings, *deadlines.overdue]), list(deadlines.waits)
+    cluster_waits = _waits_for_cluster(facts, findings)
+    deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
+    findings = [*_artifact_findings(facts, findings), *findings, *deadlines.overdue]
+    return merge_findings(findings), list(deadlines.waits), world_progress(facts, [*findings, *cluster_waits])
+
+
+def _artifact_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
+    """Yield FieldsEffective as False if a ConfigMap of ``spec.genesis`` has changed, without hiding other causes."""
+    if not facts.changed_artifacts:
+        return
+    message = (
+        f"these files differ from the genesis, which cannot be changed: {listing(facts.changed_artifacts)}. Use a"
+        " WorldModule to change the rules of a running world, and revert or delete these files"
+    )
+    others = [item.message for item in findings if item.type == reasons.FIELDS_EFFECTIVE]
+    yield false(reasons.FIELDS_EFFECTIVE, reasons.CONFIG_MAP_CHANGED, ". Also, ".join([message, *others]))
 
 
 def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list[Condition]:

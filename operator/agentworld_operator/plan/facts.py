@@ -47,6 +47,8 @@ class WorldFacts(ObservedWorld):
     """A message about restored data that arrived too late to be used, or an empty string."""
     module_errors: tuple[InvalidField, ...]
     """The errors in the modules or the initial state that keep the genesis from being created."""
+    changed_artifacts: tuple[str, ...]
+    """The files in the ConfigMaps of ``spec.genesis`` that differ from the existing genesis."""
     next_step: str
     """The instructions for the user while a party of a shared world has no genesis, or an empty string."""
     card: str

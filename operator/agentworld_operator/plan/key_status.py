@@ -18,7 +18,9 @@ from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotatio
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import StoredKey, StoredKeys
-from agentworld_operator.resources.status import base_status, fit_to_schema, without_empty
+from agentworld_operator.plan.kstatus import status_with_progress
+from agentworld_operator.plan.progress import key_progress
+from agentworld_operator.resources.status import fit_to_schema, without_empty
 
 
 def key_status(
@@ -46,13 +48,15 @@ def key_status(
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
+    is_requested = _is_rotation_requested(facts, key, generations)
+    progress = key_progress(facts, conditions, wait=wait, is_rotation_requested=is_requested)
     next_rotation_at_ms = next_rotation_ms(
         key.spec, generations.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms
     )
     result = fit_to_schema(
         MembershipKeyStatus,
         {
-            **base_status(stored, conditions, now_ms=facts.now_ms),
+            **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
             **_active_key_fields(facts, key, active, status),
             "keys": rows,
             "nextRotationTime": timestamp(next_rotation_at_ms) if next_rotation_at_ms is not None else "",

@@ -83,6 +83,12 @@ class ClusterObservation:
     observers: Mapping[str, PodState]
     restarting: tuple[str, ...]
     """The validators that are in a planned restart, and whose absence is therefore not a fault yet."""
+    live_pods: tuple[str, ...]
+    """The pods of nodes that had not ended when the reconcile began, including the ones that it has deleted."""
+    updating_deployments: tuple[str, ...]
+    """The Deployments that are replacing pods, or whose controller has not seen their latest spec."""
+    canary_failures: Mapping[str, tuple[str, str]]
+    """The reason and message for each validator whose canary pod does not start."""
     observer_address: str
     """The address at which nodes outside the cluster reach the observers, or an empty string."""
     pending_load_balancers: tuple[str, ...]

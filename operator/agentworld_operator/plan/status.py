@@ -14,7 +14,7 @@ from typing import Any
 from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE, Condition, false, true, unknown
+from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.codec import encode
@@ -29,6 +29,8 @@ from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.alert_status import alert_totals
 from agentworld_operator.plan.conditions import world_conditions
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.plan.kstatus import status_with_progress
+from agentworld_operator.plan.progress import validator_progress
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, selector, to_base64
 from agentworld_operator.resources.status import (
@@ -49,11 +51,11 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
     world = facts.topology.world
     before = stored.get("status") or {}
     rows = [*facts.replay_rows]
-    conditions, waits = world_conditions(facts, conditions_of(stored), waits=before.get("waits") or [])
+    conditions, waits, progress = world_conditions(facts, conditions_of(stored), waits=before.get("waits") or [])
     result = fit_to_schema(
         WorldStatus,
         {
-            **base_status(stored, conditions, now_ms=facts.now_ms),
+            **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
             "waits": waits,
             "phase": world_phase(facts, conditions),
             # Keep the hash if the genesis is lost, because it is needed to verify a recovered one.
@@ -88,15 +90,15 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
 
 def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
     """Return the status of a resource whose spec is invalid. Its nodes keep running, but are not polled."""
+    ready = false(reasons.READY, reason, message)
+    stalled = kstatus_conditions(stalled=ready)
     if stored["kind"] == "World":
         unobserved = mark_unobserved(conditions_of(stored), reason)
-        changed = [false(reasons.READY, reason, message), true(reasons.DEGRADED, reason, message), *unobserved]
+        changed = [ready, true(reasons.DEGRADED, reason, message), *stalled, *unobserved]
         status = {**_with_conditions(stored, changed, now_ms=now_ms), "phase": "Invalid"}
     else:
         unchecked = "not checked until the spec is valid; see the Ready condition"
-        status = outdated_status(
-            stored, reason, unchecked, known=[false(reasons.READY, reason, message)], now_ms=now_ms
-        )
+        status = outdated_status(stored, reason, unchecked, known=[ready, *stalled], now_ms=now_ms)
     # The operator has seen this generation and rejected it, and tools that wait for a generation must learn that.
     generation = {"observedGeneration": int(stored["metadata"].get("generation") or 0)}
     return {**status, **generation, "conditions": [{**row, **generation} for row in status["conditions"]]}
@@ -106,7 +108,8 @@ def failed_status(world: Object, message: str, *, now_ms: int) -> dict[str, Any]
     """Return the status of a World whose reconciles keep failing."""
     unobserved = mark_unobserved(conditions_of(world), reasons.RECONCILE_FAILED)
     degraded = true(reasons.DEGRADED, reasons.RECONCILE_FAILED, message)
-    return {**_with_conditions(world, [degraded, *unobserved], now_ms=now_ms), "phase": "Degraded"}
+    changed = [degraded, *kstatus_conditions(stalled=degraded), *unobserved]
+    return {**_with_conditions(world, changed, now_ms=now_ms), "phase": "Degraded"}
 
 
 def outdated_status(
@@ -119,19 +122,20 @@ def outdated_status(
     """
     stored = conditions_of(member)
     kinds = [kind for kind, row in stored.items() if (kind, row.get("status")) != (reasons.DEGRADED, TRUE)]
-    changed = [*known, *(unknown(kind, reason, message) for kind in kinds or [reasons.READY])]
+    changed = [*known, *(unknown(kind, reason, message) for kind in [reasons.READY, *kinds])]
     return without_empty({**_with_conditions(member, changed, now_ms=now_ms), "phase": ""})
 
 
 def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any]:
     """Return the status of a Validator or MembershipKey whose World does not exist.
 
-    Its only condition is Ready, with the reason WorldMissing. It has no phase, because no node is polled any more.
+    It is not Ready, with the reason WorldMissing. It is not Stalled either, because deployment tools may create it
+    before its World. It has no phase, because no node is polled any more.
     """
     message = f"World {world} does not exist in this namespace. Create it, or delete this {member['kind']}"
     ready = false(reasons.READY, reasons.WORLD_MISSING, message)
     preserved = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
-    return {**preserved, **base_status(member, [ready], now_ms=now_ms)}
+    return {**preserved, **base_status(member, [ready, *kstatus_conditions(reconciling=ready)], now_ms=now_ms)}
 
 
 def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms: int) -> dict[str, Any]:
@@ -359,17 +363,19 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     phase = validator_phase(facts, node)
     generations = facts.stored_keys.get(node.key)
     active = generations.by_id(facts.membership.active.get(node.key, "")) if generations else None
+    ready, degraded = _ready_condition(facts, node, phase), _degraded_condition(facts, node)
+    progress = validator_progress(facts, node, ready=ready, degraded=degraded)
     conditions = [
-        _ready_condition(facts, node, phase),
+        ready,
         _in_sync_condition(facts, node),
         _member_condition(facts, node),
         _key_ready_condition(facts, node),
-        _degraded_condition(facts, node),
+        degraded,
     ]
     result = fit_to_schema(
         ValidatorStatus,
         {
-            **base_status(stored, conditions, now_ms=facts.now_ms),
+            **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
             "phase": phase,
             "peerId": facts.membership.peer_ids.get(node.name, ""),
             "publicKey": active.entry.public_key.hex() if active else "",

@@ -26,6 +26,7 @@ from agentworld_core.planning.artifacts import (
     ARTIFACT_LABEL,
     ArtifactSource,
     ResolvedModules,
+    find_changed_artifacts,
     referenced_config_maps,
     references_blobs,
     resolve_modules,
@@ -47,13 +48,7 @@ PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> ResolvedModules:
     """Read the modules and the initial state of ``spec.genesis`` from ConfigMaps, and return them with any errors."""
-    names = referenced_config_maps(genesis)
-    config_maps = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names))
-    named = {
-        name: _as_source(config_map)
-        for name, config_map in zip(names, config_maps, strict=True)
-        if config_map is not None
-    }
+    named = await _read_config_maps(kube, namespace, genesis)
     others = []
     if references_blobs(genesis):
         labeled = await kube.find("ConfigMap", namespace, labels={ARTIFACT_LABEL: "true"})
@@ -65,6 +60,24 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
     except InvalidField as error:
         return dataclasses.replace(resolved, problems=resolved.problems or (error,))
     return resolved
+
+
+async def compare_artifacts(scope: WorldScope, genesis: Genesis | None) -> tuple[str, ...] | None:
+    """Return the files in the ConfigMaps of ``spec.genesis`` that differ from the genesis.
+
+    Return None if there is nothing to compare: the ConfigMaps are deleted, or no genesis was created from them.
+    """
+    if genesis is None or scope.topology.party:
+        return None
+    spec = scope.world.spec.genesis
+    config_maps = await _read_config_maps(scope.context.kube, scope.world.metadata.namespace, spec)
+    return find_changed_artifacts(spec, genesis.modules, config_maps=config_maps) if config_maps else None
+
+
+async def _read_config_maps(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> dict[str, ArtifactSource]:
+    names = referenced_config_maps(genesis)
+    config_maps = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names))
+    return {name_of(config_map): _as_source(config_map) for config_map in config_maps if config_map is not None}
 
 
 def _as_source(config_map: Object) -> ArtifactSource:

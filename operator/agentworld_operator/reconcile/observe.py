@@ -5,12 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from agentworld_client.status import STOPPING, height_to_have
+from agentworld_control import conditions as reasons
 from agentworld_control.membership import MembershipResult
 from agentworld_core.planning.topology import IMPLIED_LABEL
+from agentworld_operator.plan.canary import canary_name
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, head_height, holder_of
-from agentworld_operator.plan.pod_state import FULL_QUOTA, PodState, is_restarting, read_pod_state, replica_failure_of
+from agentworld_operator.plan.pod_state import (
+    FULL_QUOTA,
+    PodState,
+    is_restarting,
+    is_rolling,
+    is_status_current,
+    read_pod_state,
+    replica_failure_of,
+)
 from agentworld_operator.plan.services import peer_address, pending_load_balancers
 from agentworld_operator.plan.volumes import with_recovery_advice
+from agentworld_operator.reconcile.canary import explain_canary_failure
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
@@ -60,6 +71,13 @@ def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObserva
         restarting=tuple(
             name for name, pod in validators.items() if name in stopping or is_restarting(pod, now_ms=scope.now_ms)
         ),
+        live_pods=tuple(sorted(name for name, pod in scope.backend.pods.items() if pod.uid and not pod.finished)),
+        updating_deployments=tuple(
+            name
+            for name, deployment in sorted(applier.owned("Deployment").items())
+            if is_rolling(deployment) or not is_status_current(deployment)
+        ),
+        canary_failures=_find_canary_failures(scope),
         observer_address=peer_address(
             applier.get_owned("Service", objects.follower_name(world_name, "observer")),
             [pod.host_ip for _, pod in sorted(observers.items()) if pod.ready],
@@ -85,6 +103,15 @@ def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> 
 def _observe_followers(scope: WorldScope, kind: str) -> dict[str, PodState]:
     template = _FOLLOWER_TEMPLATES[kind]
     return {name_of(pod): read_pod_state(name_of(pod), pod, template=template) for pod in scope.applier.pods_of(kind)}
+
+
+def _find_canary_failures(scope: WorldScope) -> dict[str, tuple[str, str]]:
+    failures = {}
+    for name, node in scope.validators.items():
+        if failure := explain_canary_failure(scope, node):
+            state = read_pod_state(canary_name(name), scope.applier.get_owned("Pod", canary_name(name)))
+            failures[name] = state.reason or reasons.NODE_CRASHING, f"{name} {failure}"
+    return failures
 
 
 def _find_comparer(scope: WorldScope, leases: Mapping[str, Object]) -> str:

@@ -21,6 +21,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.key_status import key_status
 from agentworld_operator.plan.keys import read_private_key
+from agentworld_operator.plan.kstatus import grace_end_ms
 from agentworld_operator.plan.status import (
     failed_status,
     invalid_status,
@@ -108,6 +109,9 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     deadlines = [wait["deadline"] for wait in new_status.get("waits") or []]
     deadlines += [update.status["progressDeadline"] for update in member_updates if "progressDeadline" in update.status]
     due_ms = [milliseconds_of(deadline) for deadline in deadlines]
+    for status in (new_status, *(update.status for update in member_updates)):
+        if (end_ms := grace_end_ms(status)) is not None:
+            due_ms.append(end_ms)
     if next_write_ms is not None:
         due_ms.append(next_write_ms)
     return StatusResult(world_status=new_status, due_ms=tuple(due_ms))

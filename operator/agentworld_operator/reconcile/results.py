@@ -47,6 +47,8 @@ class StepResults:
     """The keys and identities that cannot be read or created, by resource, such as ``MembershipKey root``."""
     sinks: Sinks
     genesis: GenesisResult
+    changed_artifacts: tuple[str, ...] | None
+    """The files in the ConfigMaps of ``spec.genesis`` that differ from the existing genesis."""
     card: str | None
     """The signed list of a party's public keys and validators, which the other parties need to admit it.
 
@@ -100,6 +102,7 @@ def assemble_facts(
         genesis=nodes.genesis,
         genesis_hash=nodes.genesis_hash,
         module_errors=results.genesis.module_errors,
+        changed_artifacts=results.changed_artifacts or (),
         next_step=results.genesis.next_step,
         card=results.card or "",
         # Keys and members

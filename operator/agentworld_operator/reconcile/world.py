@@ -46,7 +46,7 @@ from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orph
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
-from agentworld_operator.reconcile.genesis import ensure_genesis
+from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
 from agentworld_operator.reconcile.membership import (
     advance_membership,
     build_party_card,
@@ -79,6 +79,9 @@ FOLLOW_UP_SECONDS = 1.0
 
 RETRY_SECONDS = 5.0
 """The requeue delay while the World waits for something that no watch reports, such as a Secret of the user."""
+
+REREAD_MS = 30_000
+"""The requeue delay of a World with genesis ConfigMaps or key Secrets of the user, which no watch or poll covers."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -175,6 +178,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
     # 6. Observe the pods as step 5 has left them, and read the remaining inputs of the status.
     cluster = observe_cluster(scope, nodes)
     evidence = await collect_evidence(scope, nodes)
+    changed_artifacts = await compare_artifacts(scope, nodes.genesis)
     bucket_height = await read_hibernated_height(scope, nodes, cluster)
 
     # 7. Delete at most one outdated validator pod. Step 5 of a later reconcile creates its successor.
@@ -190,6 +194,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
         key_errors=key_errors,
         sinks=sinks,
         genesis=genesis_result,
+        changed_artifacts=changed_artifacts,
         card=card,
         changes=changes,
         evidence=evidence,
@@ -233,10 +238,18 @@ def _requeue_seconds(
     if acting and facts.reached < scope.recorded_height:
         # The user has accepted a loss of blocks. Now that the status has the lower height, it can be recorded.
         due_ms.append(scope.now_ms + 1)
+    if results.changed_artifacts is not None or _has_key_secrets(scope):
+        due_ms.append(scope.now_ms + REREAD_MS)
     upcoming_ms = [time_ms for time_ms in due_ms if time_ms > scope.now_ms]
     if not upcoming_ms:
         return None
     return max((min(upcoming_ms) - scope.now_ms) / 1000, FOLLOW_UP_SECONDS)
+
+
+def _has_key_secrets(scope: WorldScope) -> bool:
+    """Return whether a signing key or a network identity comes from a Secret of the user."""
+    has_identity = any(validator.spec.identity.secret_ref for validator in scope.topology.validators)
+    return has_identity or any(key.spec.secret_ref for key in scope.topology.keys)
 
 
 def _has_unwatched_wait(scope: WorldScope, facts: WorldFacts) -> bool:

@@ -39,7 +39,8 @@ async def test_blocked_rotation_reports_its_cause(cause: str) -> None:
     await harness.settle()
     assert harness.condition(*KEY, "Rotating") == ("True", cause)
     assert harness.status(*KEY)["activeGeneration"] == 1
-    assert harness.condition(*KEY, "Ready") == (("True", "AsExpected") if cause == "Paused" else ("Unknown", cause))
+    ready = {"NodesUnreachable": ("Unknown", cause), "Hibernated": ("", ""), "Paused": ("True", "AsExpected")}
+    assert harness.condition(*KEY, "Ready") == ready[cause]
 
 
 async def test_a_scheduled_rotation_that_is_due_while_no_node_answers_is_pending() -> None:

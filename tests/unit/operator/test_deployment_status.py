@@ -1,0 +1,192 @@
+"""Tests that Helm, Flux and Argo CD wait for a change, fail if it cannot happen, and accept a stopped World."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.unit.operator.deployment_tools import ARGOCD, SCRIPT, argo_health, verdict
+from tests.unit.operator.harness import Harness, running
+
+WORLD = ("World", "aurora")
+KEY = ("MembershipKey", "aurora-0")
+VALIDATOR = ("Validator", "aurora-0")
+CRDS = sorted((ARGOCD.parents[1] / "crds").glob("*.yaml"))
+
+
+def verdict_of(harness: Harness, resource: tuple[str, str]) -> str:
+    return verdict(harness.kube.read(*resource))
+
+
+async def wait(harness: Harness, resource: tuple[str, str] = WORLD) -> str:
+    """Reconcile until the first result that ends ``helm --wait``, and return it."""
+    for _ in range(30):
+        await harness.once()
+        if (result := verdict_of(harness, resource)) != "InProgress":
+            return result
+    return "InProgress"
+
+
+async def assert_no_work_remains(harness: Harness) -> None:
+    def state() -> tuple[object, ...]:
+        return {name: node.uid for name, node in harness.nodes.nodes.items()}, len(harness.nodes.chain)
+
+    before = state()
+    for _ in range(3):
+        await harness.once()
+        assert [verdict_of(harness, resource) for resource in (WORLD, VALIDATOR, KEY)] == ["Current"] * 3
+    assert state() == before
+
+
+def test_every_kind_has_a_status_default_and_the_health_check() -> None:
+    expected = {}
+    for path in CRDS:
+        spec = yaml.load(path.read_text(encoding="utf-8"), yaml.CSafeLoader)["spec"]
+        default = spec["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["default"]
+        assert verdict({"metadata": {"generation": 1}, "status": default}) == "InProgress"
+        expected[f"resource.customizations.health.{spec['group']}_{spec['names']['kind']}"] = SCRIPT
+    assert yaml.safe_load((ARGOCD / "argocd-cm.yaml").read_text(encoding="utf-8"))["data"] == expected
+
+
+async def test_a_key_that_is_created_before_its_world_waits_for_it() -> None:
+    harness = Harness()
+    harness.apply(*KEY, world="aurora", validator="aurora-0")
+    await harness.once()
+    assert harness.condition(*KEY, "Reconciling") == ("True", "WorldMissing")
+    harness.apply(*WORLD, validators={"replicas": 1})
+    assert await wait(harness) == "Current"
+    await assert_no_work_remains(harness)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"image": {"tag": "2"}},
+        {"validators": {"replicas": 2}},
+        {"gateway": {"replicas": 2}},
+        {"gateway": {"template": {"resources": {"requests": {"cpu": "20m"}}}}},
+        {"hibernated": True},
+    ],
+    ids=["image", "validators", "gateways", "gateway_template", "hibernation"],
+)
+async def test_an_edit_is_in_progress_until_no_work_remains(edit: dict[str, Any]) -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, **edit)
+    await harness.once()
+    assert harness.condition(*WORLD, "Reconciling")[0] == "True"
+    assert await wait(harness) == "Current"
+    await assert_no_work_remains(harness)
+
+
+@pytest.mark.parametrize("name", ["aurora-0", "aurora-governance"])
+async def test_a_rotation_is_reached_when_the_new_key_signs(name: str) -> None:
+    harness, key = await running(1), ("MembershipKey", name)
+    for generation in (2, 3):
+        harness.apply(*key, generation=generation)
+        assert await wait(harness, key) == "Current"
+        assert harness.status(*key)["activeGeneration"] == generation
+        assert harness.condition(*key, "Rotating") == ("True", "Overlap")
+
+
+async def test_a_revocation_is_reached_when_all_nodes_have_it_and_stays_so_in_hibernation() -> None:
+    harness = await running(1)
+    key_id = harness.status(*KEY)["activeKeyId"]
+    harness.apply(*KEY, revoked=[{"keyId": key_id}])
+    assert await wait(harness, KEY) == "Current"
+    assert all(key_id in node.revoked for node in harness.nodes.nodes.values())
+    await harness.settle()
+    harness.apply(*WORLD, hibernated=True)
+    assert await wait(harness) == "Current"
+    harness.restart()
+    await assert_no_work_remains(harness)
+
+
+async def test_a_revocation_of_an_unknown_key_fails() -> None:
+    harness = await running(1)
+    harness.apply(*KEY, revoked=[{"keyId": "0" * len(harness.status(*KEY)["activeKeyId"])}])
+    assert await wait(harness, KEY) == "Failed"
+    assert harness.condition(*KEY, "Stalled") == ("True", "UnknownKey")
+
+
+@pytest.mark.parametrize("field", ["paused", "hibernated"])
+async def test_a_stopped_world_postpones_a_rotation_but_fails_a_revocation(field: str) -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, **{field: True})
+    await harness.settle()
+    harness.apply(*KEY, generation=2)
+    assert await wait(harness, KEY) == "Current"
+    harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
+    await harness.once()
+    harness.now_ms += 300_000
+    assert await wait(harness, KEY) == "Failed"
+
+
+@pytest.mark.parametrize("field", ["paused", "hibernated"])
+async def test_a_world_that_is_created_stopped_is_reached_but_not_ready(field: str) -> None:
+    harness = Harness()
+    harness.apply(*WORLD, validators={"replicas": 1}, **{field: True})
+    assert await wait(harness) == "Current"
+    assert harness.condition(*WORLD, "Ready") == ("", "")
+    assert argo_health(harness.kube.read(*WORLD))["message"].startswith(field.capitalize())
+    harness.apply(*WORLD, **{field: False})
+    assert await wait(harness) == "Current"
+    assert harness.condition(*WORLD, "Ready")[0] == "True"
+
+
+async def test_a_suspended_validator_is_reached_after_its_pod_has_stopped() -> None:
+    harness = await running(4)
+    harness.apply(*VALIDATOR, suspend=True)
+    await harness.once()
+    assert verdict_of(harness, VALIDATOR) == "InProgress"
+    assert await wait(harness, VALIDATOR) == "Current"
+    assert harness.condition(*VALIDATOR, "Reconciling") == ("False", "Suspended")
+    await assert_no_work_remains(harness)
+
+
+async def test_an_update_outside_its_window_is_reached() -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, image={"tag": "2"}, updateStrategy={"windows": [{"cron": "0 12 * * *", "duration": "1h"}]})
+    assert await wait(harness) == "Current"
+    assert harness.condition(*WORLD, "Progressing") == ("False", "RolloutPending")
+    await assert_no_work_remains(harness)
+
+
+@pytest.mark.parametrize("gateways", [1, 0], ids=["gateway", "canary"])
+async def test_a_bad_image_fails_and_its_correction_succeeds(gateways: int) -> None:
+    harness = await running(1, gateway={"replicas": gateways})
+    harness.nodes.bad_images = ["node:bad"]
+    harness.apply(*WORLD, image={"tag": "bad"})
+    assert await wait(harness) == "Failed"
+    assert argo_health(harness.kube.read(*WORLD))["message"].startswith("ImagePullFailed: ")
+    assert harness.condition(*WORLD, "Ready")[0] == "True"
+    harness.apply(*WORLD, image={"tag": "2"})
+    assert await wait(harness) == "Current"
+
+
+async def test_an_outage_fails_after_five_minutes_even_if_the_operator_restarts() -> None:
+    harness = await running(1)
+    harness.nodes.unreachable = list(harness.nodes.nodes)
+    await harness.once()
+    harness.restart()
+    harness.now_ms += 280_000
+    assert (await harness.once()).requeue_seconds == 15
+    assert verdict_of(harness, WORLD) == verdict_of(harness, VALIDATOR) == "InProgress"
+    harness.now_ms += 10_000
+    await harness.once()
+    assert verdict_of(harness, WORLD) == verdict_of(harness, VALIDATOR) == "Failed"
+
+
+async def test_an_invalid_spec_fails_at_once_and_leaves_hibernated_members_unknown() -> None:
+    harness = await running(1, hibernated=True)
+    harness.apply(*WORLD, sequencer={"leaseDuration": "1s"})
+    await harness.once()
+    assert [verdict_of(harness, item) for item in (WORLD, VALIDATOR, KEY)] == ["Failed", "InProgress", "InProgress"]
+
+
+async def test_a_warning_is_shown_without_failing_a_deployment() -> None:
+    harness = await running(1)
+    harness.nodes.state_bytes, harness.nodes.state_limit_bytes = 90, 100
+    assert await wait(harness) == "Current"
+    assert argo_health(harness.kube.read(*WORLD))["message"].startswith("StateNearlyFull: ")

@@ -1,0 +1,72 @@
+"""Tests that a change of a user's ConfigMap or Secret, which causes no watch event, takes effect or is reported."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+import pytest
+
+from agentworld_client.keys import generate
+from agentworld_core.ids import peer_id_of
+from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.messages import pieces_of
+from agentworld_core.planning.artifacts import ArtifactSource, find_changed_artifacts
+from agentworld_operator.reconcile.world import REREAD_MS
+from tests.unit.operator.fake_nodes import secret
+from tests.unit.operator.harness import Harness
+from tests.unit.operator.test_genesis_modules import CODE, TEXT, config_map, put, world_with_module
+
+EFFECTIVE = ("World", "aurora", "FieldsEffective")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"code": CODE + b"\0\2\1x"}, {"text": TEXT.replace("counter.add", "counter.sum")}],
+    ids=["code", "manifest"],
+)
+async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_deleted(change: dict[str, Any]) -> None:
+    harness = world_with_module()
+    put(harness, config_map())
+    await harness.settle()
+    put(harness, config_map(text=TEXT.replace("\n", "\r\n")))
+    assert (await harness.once()).requeue_seconds == REREAD_MS / 1000
+    assert harness.condition(*EFFECTIVE)[0] == "True", "only the formatting has changed"
+    put(harness, config_map(**change))
+    await harness.once()
+    assert harness.condition(*EFFECTIVE) == ("False", "ConfigMapChanged")
+    assert "counter.wasm or its manifest in ConfigMap counter" in harness.message(*EFFECTIVE)
+    harness.kube.remove("ConfigMap", "counter")
+    assert (await harness.once()).requeue_seconds is None
+    assert harness.condition(*EFFECTIVE)[0] == "True"
+
+
+@pytest.mark.parametrize(("content", "expected"), [(b"old", ()), (b"new", ("state in ConfigMap fork",))])
+def test_a_changed_initial_state_is_found(content: bytes, expected: tuple[str, ...]) -> None:
+    spec = GenesisSpec(state={"configMapKeyRef": {"name": "fork", "key": "state"}})
+    config_maps = {"fork": ArtifactSource("ConfigMap fork", {"state": content})}
+    assert find_changed_artifacts(spec, pieces_of(b"old"), config_maps=config_maps) == expected
+
+
+async def test_the_secret_of_a_signing_key_is_read_periodically() -> None:
+    harness = Harness()
+    harness.kube.put(secret("mine", private_pem=generate().pem()))
+    harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", secretRef={"name": "mine"})
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    assert harness.outcome.requeue_seconds == REREAD_MS / 1000
+
+
+@pytest.mark.slow
+async def test_a_new_network_identity_in_the_same_secret_takes_effect() -> None:
+    harness, replacement = Harness(), generate()
+    harness.kube.put(secret("mine", identity_pem=generate().pem()))
+    harness.apply("Validator", "extra", world="aurora", identity={"secretRef": {"name": "mine"}})
+    harness.apply("World", "aurora", validators={"replicas": 3})
+    await harness.settle()
+    assert harness.outcome.requeue_seconds == REREAD_MS / 1000
+    harness.kube.merge("Secret", "mine", {"data": {"identity.pem": base64.b64encode(replacement.pem()).decode()}})
+    await harness.settle()
+    peer_id = peer_id_of(replacement.public_key)
+    assert harness.nodes.nodes["extra"].peer_id == peer_id
+    assert peer_id in [member.peer_id for member in harness.nodes.chain[-1].members]
