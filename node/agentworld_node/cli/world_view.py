@@ -134,8 +134,8 @@ def world_table(state: WorldState) -> Group:
             node.node_id,
             node.kind,
             Text(node.phase, style=_STYLES.get(node.phase, "")),
-            node.height,
-            node.lag,
+            # A node that has reported its status has an epoch. Otherwise, 0 is only a placeholder.
+            *((node.height, node.lag) if node.epoch or node.height else (None, None)),
             node.epoch or None,
             "leader" if node.node_id == state.writer and not state.party else "",
             node.restarts,

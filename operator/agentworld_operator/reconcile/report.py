@@ -109,9 +109,8 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     deadlines = [wait["deadline"] for wait in new_status.get("waits") or []]
     deadlines += [update.status["progressDeadline"] for update in member_updates if "progressDeadline" in update.status]
     due_ms = [milliseconds_of(deadline) for deadline in deadlines]
-    for status in (new_status, *(update.status for update in member_updates)):
-        if (end_ms := grace_end_ms(status)) is not None:
-            due_ms.append(end_ms)
+    statuses = [new_status, *(update.status for update in member_updates)]
+    due_ms += [end_ms for end_ms in map(grace_end_ms, statuses) if end_ms is not None]
     if next_write_ms is not None:
         due_ms.append(next_write_ms)
     return StatusResult(world_status=new_status, due_ms=tuple(due_ms))

@@ -84,7 +84,7 @@ async def test_an_edit_is_in_progress_until_no_work_remains(edit: dict[str, Any]
 async def test_a_rotation_is_reached_when_the_new_key_signs(name: str) -> None:
     harness, key = await running(1), ("MembershipKey", name)
     for generation in (2, 3):
-        harness.apply(*key, generation=generation)
+        harness.apply(*key, generation=generation, rotation={"overlap": "1h"})
         assert await wait(harness, key) == "Current"
         assert harness.status(*key)["activeGeneration"] == generation
         assert harness.condition(*key, "Rotating") == ("True", "Overlap")
@@ -160,7 +160,7 @@ async def test_a_bad_image_fails_and_its_correction_succeeds(gateways: int) -> N
     harness.apply(*WORLD, image={"tag": "bad"})
     assert await wait(harness) == "Failed"
     assert argo_health(harness.kube.read(*WORLD))["message"].startswith("ImagePullFailed: ")
-    assert harness.condition(*WORLD, "Ready")[0] == "True"
+    assert harness.condition(*WORLD, "QuorumAvailable")[0] == "True"
     harness.apply(*WORLD, image={"tag": "2"})
     assert await wait(harness) == "Current"
 

@@ -462,6 +462,8 @@ spec:
                 type: string
                 maxLength: 40
                 format: date-time
+            default:
+              observedGeneration: 0
         x-kubernetes-validations:
         - rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
           message: the name of a MembershipKey must consist of 1 to 63 lower-case letters, digits or '-', and must start and

@@ -1300,6 +1300,8 @@ spec:
                       type: string
                       maxLength: 1024
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
+            default:
+              observedGeneration: 0
         x-kubernetes-validations:
         - rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
           message: the name of a Validator must consist of 1 to 63 lower-case letters, digits or '-', and must start and end

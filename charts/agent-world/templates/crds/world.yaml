@@ -4789,6 +4789,8 @@ spec:
                     description: URL of the gateway Service inside the cluster.
                     type: string
                     maxLength: 2048
+            default:
+              observedGeneration: 0
         x-kubernetes-validations:
         - rule: self.metadata.name.matches('^[a-z]([a-z0-9-]*[a-z0-9])?$') && size(self.metadata.name) <= 52
           message: the name of a World must consist of 1 to 52 lower-case letters, digits or '-', start with a letter and
