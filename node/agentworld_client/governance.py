@@ -81,7 +81,7 @@ class Governor:
                 return artifact
             missing = pieces[0 if record is None else record.received :]
             try:
-                await self._commit([self._agent.act(ARTIFACT_PUT, piece) for piece in missing])
+                await commit_all(self._client, [self._agent.act(ARTIFACT_PUT, piece) for piece in missing])
             except ActionNotTaken as error:
                 refused = error
         record = await read_record(self._client, ArtifactRecord, artifact)
@@ -90,39 +90,8 @@ class Governor:
         raise refused or TimedOut("the upload is not complete yet", field="artifact", value=artifact)
 
     async def changes_for(self, manifest: dict[str, Value], *, activate: bool) -> dict[str, Value]:
-        """Return the change set that registers a module, or upgrades the active module with the same id.
-
-        With ``activate``, the change set also activates the module. A version that is already registered is only
-        activated. In that case, InvalidField is raised if it has a different manifest or ``activate`` is false.
-        """
-        module = parse_manifest(manifest)
-        registered = await read_record(self._client, RegistryRecord, module.module_id, module.version)
-        if registered is not None:
-            if registered.manifest != manifest:
-                raise InvalidField(
-                    "is already registered with a different manifest",
-                    field="manifest.version",
-                    value=module.version,
-                    remedy="give the module a new version, in its manifest or with --version",
-                )
-            if not activate:
-                remedy = "to activate it, omit --register-only"
-                raise InvalidField(f"{module.module_id} {module.version} is already registered", remedy=remedy)
-            return {"activate": [{"module_id": module.module_id, "version": module.version}]}
-        active = await read_record(self._client, ActiveRecord, module.module_id)
-        changes: dict[str, Value] = {"register": [manifest]}
-        if active is not None:
-            upgrade: dict[str, Value] = {
-                "module_id": module.module_id,
-                "from_version": active.version,
-                "to_version": module.version,
-                "wasm_hash": module.wasm_hash,
-                "manifest": manifest,
-            }
-            changes = {"upgrade": [upgrade]}
-        if activate:
-            changes["activate"] = [{"module_id": module.module_id, "version": module.version}]
-        return changes
+        """Return the change set that registers, upgrades or activates a module. See ``build_changes``."""
+        return await build_changes(self._client, manifest, activate=activate)
 
     async def enact(self, code: bytes, manifest: dict[str, Value], *, approver: Agent) -> int:
         """Upload, propose, approve and activate a module, which takes two or three blocks.
@@ -135,18 +104,7 @@ class Governor:
         pieces = split_artifact(code)[0 if artifact is None else artifact.received :]
         changes = await self.changes_for(manifest, activate=True)
         uploads = [self._agent.act(ARTIFACT_PUT, piece) for piece in pieces]
-        return await self._enact_changes(changes, approver, uploads)
-
-    async def deactivate(self, module_id: str, *, reason: str, approver: Agent) -> int:
-        """Propose, approve and apply the deactivation of a module, and return the height of the last step.
-
-        ``approver`` signs the approval, as in ``enact``. The module's state and tables stay in the world.
-        """
-        return await self._enact_changes({"deactivate": [{"module_id": module_id, "reason": reason}]}, approver, [])
-
-    async def _enact_changes(self, changes: dict[str, Value], approver: Agent, uploads: list[ActionEnvelope]) -> int:
-        """Commit the uploads, take a change set through all proposal steps, and return the height of the last step."""
-        await self._commit([*uploads, await self._sign_creation(changes)])
+        await commit_all(self._client, [*uploads, await self._sign_creation(changes)])
         # The proposal's number is known only after the commit, because another proposal may have come first.
         number = await self._latest_own_proposal()
         step = {"proposal": number}
@@ -156,7 +114,7 @@ class Governor:
             self._agent.act(PROPOSAL_APPLY, step),
         ]
         try:
-            return await self._commit(steps)
+            return await commit_all(self._client, steps)
         except ActionNotTaken as refused:
             await self.reject(number, str(refused.message)[:MAX_REASON])
             raise
@@ -219,21 +177,58 @@ class Governor:
     async def _act(self, kind: str, payload: Mapping[str, Value]) -> None:
         await commit(self._client, self._agent.act(kind, payload))
 
-    async def _commit(self, actions: list[ActionEnvelope]) -> int:
-        """Submit actions, wait until all are committed, and return the height of the last one.
 
-        Raises ActionNotTaken for the first action that is refused.
-        """
-        height = 0
-        for action, result in zip(actions, await submit_all(self._client, actions, wait=True), strict=True):
-            if "error" in result:
-                raise ActionNotTaken(result["error"]["code"], str(result["error"]["message"]))
-            # A block that contains module code can take longer than the gateway waits, so keep waiting for it.
-            receipt = result if result["status"] == "committed" else await commit(self._client, action)
-            if not receipt["ok"]:
-                raise ActionNotTaken(receipt["code"], receipt["message"])
-            height = int(receipt["height"])
-        return height
+async def build_changes(client: GatewayClient, manifest: dict[str, Value], *, activate: bool) -> dict[str, Value]:
+    """Return the change set that registers a module, or upgrades the active module with the same id.
+
+    With ``activate``, the change set also activates the module. A version that is already registered is only
+    activated. In that case, InvalidField is raised if it has a different manifest or ``activate`` is false.
+    """
+    module = parse_manifest(manifest)
+    registered = await read_record(client, RegistryRecord, module.module_id, module.version)
+    if registered is not None:
+        if registered.manifest != manifest:
+            raise InvalidField(
+                "is already registered with a different manifest",
+                field="manifest.version",
+                value=module.version,
+                remedy="give the module a new version, in its manifest or with --version",
+            )
+        if not activate:
+            remedy = "to activate it, omit --register-only"
+            raise InvalidField(f"{module.module_id} {module.version} is already registered", remedy=remedy)
+        return {"activate": [{"module_id": module.module_id, "version": module.version}]}
+    active = await read_record(client, ActiveRecord, module.module_id)
+    changes: dict[str, Value] = {"register": [manifest]}
+    if active is not None:
+        upgrade: dict[str, Value] = {
+            "module_id": module.module_id,
+            "from_version": active.version,
+            "to_version": module.version,
+            "wasm_hash": module.wasm_hash,
+            "manifest": manifest,
+        }
+        changes = {"upgrade": [upgrade]}
+    if activate:
+        changes["activate"] = [{"module_id": module.module_id, "version": module.version}]
+    return changes
+
+
+async def commit_all(client: GatewayClient, actions: list[ActionEnvelope]) -> int:
+    """Submit actions, wait until all are committed, and return the height of the last one.
+
+    Raises ActionNotTaken for the first action that is refused.
+    """
+    height = 0
+    for action, result in zip(actions, await submit_all(client, actions, wait=True), strict=True):
+        if "error" in result and not result["error"].get("retryable"):
+            raise ActionNotTaken(result["error"]["code"], str(result["error"]["message"]))
+        # A block that contains module code can take longer than the gateway waits, and a gateway can be busy.
+        receipt = result if result.get("status") == "committed" else await commit(client, action)
+        if not receipt["ok"]:
+            raise ActionNotTaken(receipt["code"], receipt["message"])
+        height = int(receipt["height"])
+    return height
 
 
 def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:

@@ -21,18 +21,23 @@ async def choose_version(client: GatewayClient, manifest: Mapping[str, Value], *
     used as it is only if the world has no version of the module yet.
     """
     module_id, version = str(manifest["module_id"]), str(manifest["version"])
+    active = await read_record(client, ActiveRecord, module_id)
+    if active is not None and (is_placeholder or active.version == version):
+        # A control plane asks on every pass, so an unchanged module must not cost a listing of all versions.
+        record = await read_record(client, RegistryRecord, module_id, active.version)
+        if record is not None and record.manifest == {**manifest, "version": active.version}:
+            return active.version
     registered = await _read_manifests(client, module_id)
     if not registered or (version not in registered and not is_placeholder):
         return version
-    active = await read_record(client, ActiveRecord, module_id)
     start = version if active is None else active.version
     for candidate in (start, version, *registered):
         if registered.get(candidate) == {**manifest, "version": candidate}:
             return candidate
-    return await find_free_version(client, module_id, start)
+    return await _find_free_version(client, module_id, start)
 
 
-async def find_free_version(client: GatewayClient, module_id: str, version: str) -> str:
+async def _find_free_version(client: GatewayClient, module_id: str, version: str) -> str:
     """Return this version if it is not registered, or else the first one after it that is not."""
     while await read_record(client, RegistryRecord, module_id, version) is not None:
         version = next_version(version)

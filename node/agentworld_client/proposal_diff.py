@@ -11,14 +11,18 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.change_sets import ChangeSet, parse_changes
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.sandbox import InvalidModule
 from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord, RegistryRecord
 
 
-async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) -> list[str]:
-    """Return one sentence for each way in which a change set alters the actions, events or tables of modules."""
+async def changes_for_clients(client: GatewayClient, changes: dict[str, Value], *, code: bytes = b"") -> list[str]:
+    """Return one sentence for each way in which a change set alters the actions, events or tables of modules.
+
+    ``code`` is the code of a new version, which need not be in the ledger yet.
+    """
     if not changes:
         return []
     change_set, lines = parse_changes(changes), []
@@ -32,7 +36,7 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
         active = await read_record(client, ActiveRecord, module_id)
         try:
             old = await _describe_version(client, module_id, active.version if active else "", None)
-            new = await _describe_version(client, module_id, version, change_set)
+            new = await _describe_version(client, module_id, version, change_set, code=code)
         except (GatewayError, InvalidField, InvalidModule, NotFound) as error:
             lines.append(f"{module_id}: cannot determine the changes: {error}")
         else:
@@ -47,7 +51,7 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
 
 
 async def _describe_version(
-    client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None
+    client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None, *, code: bytes = b""
 ) -> Mapping[str, Any]:
     """Return the description of a module version that is registered or is part of ``changes``.
 
@@ -62,9 +66,9 @@ async def _describe_version(
     if (record := proposed or await read_record(client, RegistryRecord, module_id, version)) is None:
         raise NotFound(f"version {version} does not exist")
     manifest = parse_manifest(record.manifest)
-    description: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][
-        module_id
-    ]
+    if content_id(code) != manifest.wasm_hash:
+        code = await client.blob(manifest.wasm_hash)
+    description: Mapping[str, Any] = described_by([(manifest, code)])["modules"][module_id]
     return description
 
 

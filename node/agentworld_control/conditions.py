@@ -394,6 +394,43 @@ SUPERVISOR_FAILED = "SupervisorFailed"
 #: Event: Warning.
 RECONCILE_FAILED = "ReconcileFailed"
 
+#: The code that the WorldModule describes is active.
+ACTIVE = "Active"
+
+#: The module of a deleted WorldModule is no longer active. Its state and rows are kept.
+INACTIVE = "Inactive"
+
+#: The source of the WorldModule is being built.
+BUILDING = "Building"
+
+#: The source of the WorldModule cannot be built. The previous rules stay active.
+#: Action: Correct the file and line that the message names.
+BUILD_FAILED = "BuildFailed"
+
+#: The module is being uploaded, proposed, checked in a dry run, approved or applied.
+DEPLOYING = "Deploying"
+
+#: The proposal has passed its dry run, and `spec.approval` is `Manual`.
+#: Action: Review `status.forClients`. Then set `spec.approval` to `Automatic`, or run the command in the message.
+APPROVAL_PENDING = "ApprovalPending"
+
+#: The proposal has failed its dry run. The previous rules stay active.
+#: Action: Correct the source, or fix the cause in the world. The dry run is repeated when a required capability or the
+#: protocol version changes, or when another proposal is applied.
+DRY_RUN_FAILED = "DryRunFailed"
+
+#: A holder of a governance key has rejected the proposal.
+#: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to propose it again.
+PROPOSAL_REJECTED = "ProposalRejected"
+
+#: The world has refused a step of the deployment, for example because it has no room for the code.
+#: Action: Fix the cause in the message, then set the annotation `agentworld.dev/reapply` to a new value.
+DEPLOYMENT_REFUSED = "DeploymentRefused"
+
+#: The module was changed by hand after it was deployed. The change is kept, because it may be an emergency rollback.
+#: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to overwrite the change.
+DRIFTED = "Drifted"
+
 # Reasons that were introduced for events. A few are also reasons of conditions.
 
 #: The genesis was created.

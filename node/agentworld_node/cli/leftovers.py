@@ -11,7 +11,7 @@ from agentworld_client.governance import read_record
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.state_records import ProposalRecord, RegistryRecord
-from agentworld_node.cli.module_files import ModuleFile
+from agentworld_node.module_files import ModuleFile
 
 DEV_AGENT_PREFIX = "dev-"
 """The prefix of the IDs of the agents with which ``agentworld dev`` changes the rules."""

@@ -13,7 +13,7 @@ from agentworld.world import RuleFailed, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.leftovers import find_unused_tables
-from agentworld_node.cli.module_files import ModuleFile
+from agentworld_node.module_files import ModuleFile
 from agentworld_sandbox.scripts import build_script
 
 pytestmark = pytest.mark.slow

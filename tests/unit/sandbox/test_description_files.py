@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_node.cli.module_files import dependency_files, read_module
+from agentworld_node.module_files import dependency_files, read_module
 from agentworld_sandbox.scripts import build_script
 from tests.described import HARBOUR
 from tests.unit.node.cli.test_cli import invoke

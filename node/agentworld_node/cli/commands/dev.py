@@ -24,17 +24,20 @@ from typing import Annotated, Any
 import typer
 from rich.text import Text
 
-from agentworld_client.agent import ConnectedAgent
 from agentworld_client.description import actions_of, described_by, example
-from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, read_record
-from agentworld_client.module_versions import find_free_version
 from agentworld_client.submit import Agent
 from agentworld_client.util.os_errors import raise_open_file_limit
+from agentworld_control import conditions
+from agentworld_control.modules.build import BuiltModule
+from agentworld_control.modules.deploy import create_helpers, deactivate_module, deploy_module
+from agentworld_control.modules.plan import Deployment
 from agentworld_core.errors import (
     AgentWorldError,
+    Busy,
     InvalidField,
     NotAvailable,
     NotFound,
@@ -45,9 +48,10 @@ from agentworld_core.ids import id_like
 from agentworld_core.world.actions import EXAMPLES
 from agentworld_core.world.events import AGENT_MOVED
 from agentworld_core.world.modules.apply import ACTION_TAKEN
+from agentworld_core.world.modules.governance import MAX_REASON
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.sandbox import initial_state
-from agentworld_core.world.modules.state_records import ActiveRecord, ModuleStateRecord, RegistryRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.event_lines import is_failure, problem_key, styled_event
@@ -64,7 +68,6 @@ from agentworld_node.cli.local_worlds import (
     world_dir_for_gateway,
 )
 from agentworld_node.cli.log_throttle import LineThrottle
-from agentworld_node.cli.module_files import ModuleFile, dependency_files, parse_parameters, read_module
 from agentworld_node.cli.options import DEFAULT_GATEWAY, OutputOption, Settings, Share
 from agentworld_node.cli.output import console, print_error
 from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
@@ -73,6 +76,7 @@ from agentworld_node.cli.suggestions import format_command
 from agentworld_node.cli.supervision import clear_world, log_to_file, migration_notices
 from agentworld_node.cli.time_keys import handle_time_keys
 from agentworld_node.cli.world_choice import minimal_manifests
+from agentworld_node.module_files import ModuleFile, dependency_files, parse_parameters, read_module
 from agentworld_node.supervisor.file_watcher import FileWatcher
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.manifests import ManifestSet
@@ -85,7 +89,6 @@ POLL_SECONDS = 0.1
 GATEWAY_TIMEOUT_SECONDS = 60.0
 DEV_WORLDS_DIR = ".dev"  # A world name cannot contain a dot, so this cannot collide with a world.
 GATEWAY_PORT = 8080
-STALE_BASE = "stale_base"
 EVENTS_PER_INTERVAL = 3
 """The number of similar events shown per throttle interval; enough to try a rule by hand."""
 
@@ -156,7 +159,7 @@ async def dev(
             options = [*(f"--set={setting}" for setting in settings or []), *flags]
             started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output))
             address, world_task = started[0], started[1]
-        session = await stack.enter_async_context(_open_session(address, _world_name_for(files[0]), output))
+        session = await stack.enter_async_context(_open_session(address, output))
         if share and (shared_dir := world_dir_for_gateway(address)):
             links = await share_world(shared_dir)
             if output is Output.json:
@@ -288,8 +291,8 @@ async def _run_dev_world(
 
 
 @contextlib.asynccontextmanager
-async def _open_session(gateway: str, name: str, output: Output) -> AsyncIterator[_DevSession]:
-    """Connect to a world, register the two agents that propose and approve changes, and yield the session.
+async def _open_session(gateway: str, output: Output) -> AsyncIterator[_DevSession]:
+    """Connect to a world, and yield a session that signs with its governance key.
 
     Raises Unauthorized unless a single governance key on this machine can change the world's rules.
     """
@@ -307,11 +310,9 @@ async def _open_session(gateway: str, name: str, output: Output) -> AsyncIterato
         client.patience = GATEWAY_TIMEOUT_SECONDS  # Validating a module's code takes a while on a slow machine.
         signer = governance_signers([], gateway, directory)[0]
         agents = [
-            Agent(signer, world_id=genesis.world_id, actor_id=f"{DEV_AGENT_PREFIX}{name}{suffix}")
-            for suffix in ("", "-second")  # The author of a proposal cannot approve it.
+            Agent(signer, world_id=genesis.world_id, actor_id=helper.agent_id)
+            for helper in create_helpers(signer, DEV_AGENT_PREFIX)
         ]
-        for agent in agents:
-            await ConnectedAgent(client, agent).register()
         yield _DevSession(client, gateway, agents, output)
 
 
@@ -338,7 +339,7 @@ class _DevSession:
         self._client = client
         self._gateway = gateway
         self._governor = Governor(client, agents[0])
-        self._approver = agents[1]
+        self._signers = [agents[0].signer]
         self._own_agent_ids = [agent.actor_id for agent in agents]
         self._output = output
         self._suggested_kinds: set[str] = set()
@@ -383,7 +384,14 @@ class _DevSession:
         """
         name, document = f"{module.module_id} {module.version}", dataclasses.asdict(module)
         if module.from_dev and prune:
-            await self._governor.deactivate(module.module_id, reason="agentworld dev --prune", approver=self._approver)
+            state = await deactivate_module(
+                self._client,
+                module.module_id,
+                signers=self._signers,
+                reason="agentworld dev --prune",
+                prefix=DEV_AGENT_PREFIX,
+            )
+            await self._require_done(state)
             _print_message(
                 self._output, {"deactivated": document}, f"{name} was deactivated; its state and rows are kept"
             )
@@ -505,25 +513,29 @@ class _DevSession:
     async def _activate(self, module: ModuleFile) -> tuple[str, int | None]:
         """Activate a module, and return its version and the activation height.
 
-        If the module's version is taken, the next free one is used. The height is None if an identical module is
-        already active.
+        The height is None if an identical module is already active.
         """
-        manifest = module.manifest
-        module_id, version = str(manifest["module_id"]), str(manifest["version"])
-        active = await read_record(self._client, ActiveRecord, module_id)
-        if active is not None:
-            registered = await read_record(self._client, RegistryRecord, module_id, active.version)
-            if registered is not None and registered.manifest == {**manifest, "version": active.version}:
-                return active.version, None
-        if await read_record(self._client, RegistryRecord, module_id, version) is not None:
-            version = await find_free_version(self._client, module_id, version if active is None else active.version)
-        manifest = {**manifest, "version": version}
-        return version, await self._governor.enact(module.code, manifest, approver=self._approver)
+        built = BuiltModule(module.code, module.manifest, is_script=bool(module.script))
+        state = await deploy_module(self._client, built, signers=self._signers, prefix=DEV_AGENT_PREFIX)
+        await self._require_done(state)
+        return state.version, state.since_height if state.proposal else None
+
+    async def _require_done(self, state: Deployment) -> None:
+        """Raise an error unless a deployment is complete. A refused proposal is closed, because nothing resumes it."""
+        if state.is_done:
+            return
+        if state.reason == conditions.SIGNATURES_MISSING:
+            raise Unauthorized("the governance keys of the world have changed", remedy="restart agentworld dev")
+        if state.reason in (conditions.DEPLOYING, conditions.DRIFTED):
+            raise Busy(f"another proposal interrupted the change of {state.module_id}")
+        if state.proposal and state.reason != conditions.PROPOSAL_REJECTED:
+            await self._governor.reject(state.proposal, state.detail[:MAX_REASON])
+        raise ActionNotTaken(state.code, state.detail)
 
 
 def _is_transient(error: AgentWorldError) -> bool:
     """Return whether the world was slow or was changed concurrently, so that the same step may succeed later."""
-    return isinstance(error, TimedOut | GatewayUnreachable) or error.code == STALE_BASE
+    return isinstance(error, TimedOut | GatewayUnreachable | Busy)
 
 
 def _example_action(module: ModuleFile) -> tuple[str, str] | None:

@@ -1,7 +1,7 @@
 """The ``agentworld module`` commands.
 
-``build``, ``check``, ``run`` and ``compare`` work on files and need no world. ``publish``, ``deactivate`` and
-``rollback`` create governance proposals in a running world, and ``list`` and ``show`` read its modules.
+``build``, ``pack``, ``check``, ``run`` and ``compare`` work on files and need no world. ``publish``, ``deactivate``
+and ``rollback`` create governance proposals in a running world, and ``list`` and ``show`` read its modules.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.json_values import parse, render
-from agentworld_node.cli.module_files import build as build_module
-from agentworld_node.cli.module_files import is_script, parse_parameters, read_code, read_module
 from agentworld_node.cli.module_fixture import StateFixture
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.proposals import open_governor, proposed_answer
 from agentworld_node.cli.suggestions import format_command
+from agentworld_node.module_files import build as build_module
+from agentworld_node.module_files import is_script, parse_parameters, read_code, read_module
 from agentworld_node.util.input_files import decode_argument, read_file
 
 module_app = command_group(
@@ -124,6 +124,36 @@ def build(
         print_line(f"next: {format_command('module', 'publish', file)}")
 
     return Answer(summary, print_text)
+
+
+@command(module_app)
+def pack(
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory with the source files.")],
+    entry: Annotated[str, typer.Option("--entry", metavar="NAME", help="The Python or WebAssembly file in DIR.")],
+    parameters: Annotated[
+        str, typer.Option("--parameters", metavar="JSON", help="The values of parameters, as a JSON object.")
+    ] = "{}",
+) -> Answer:
+    """Build the source of a WorldModule, and print the module or its error in the format that the operator reads.
+
+    The operator's build pods run this command. An error in the source is a result, so the exit code is 0. To build a
+    module yourself, use `agentworld module build`.
+    """
+    from agentworld_control.modules.build import BuildFailed, encode_build_output
+    from agentworld_node.supervisor.module_build import build_directory
+
+    try:
+        values = json.loads(parameters)
+    except (ValueError, RecursionError) as error:
+        raise InvalidField(f"is not valid JSON: {error}", field="--parameters") from error
+    if not isinstance(values, dict):
+        raise InvalidField('must be a JSON object, such as {"TAX": 20}', field="--parameters", value=parameters)
+    try:
+        result = encode_build_output(build_directory(directory, entry, values))
+    except BuildFailed as error:
+        typer.echo(str(error), err=True)
+        result = encode_build_output(error)
+    return Answer({"result": result}, lambda: typer.echo(result, nl=False))
 
 
 @command(module_app)

@@ -33,7 +33,6 @@ from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, Prop
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
 from agentworld_node.cli.governance_keys import latest_directory
-from agentworld_node.cli.module_files import read_object
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.proposals import (
@@ -43,6 +42,7 @@ from agentworld_node.cli.proposals import (
     proposed_answer,
     signer_key_ids,
 )
+from agentworld_node.module_files import read_object
 from agentworld_node.util.input_files import decode_argument
 
 proposal_app = command_group(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from agentworld_node.cli.commands.dev import _example_action
-from agentworld_node.cli.module_files import read_module
 from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.module_files import read_module
 
 LAKE = """
 from agentworld import every_beat, on, start

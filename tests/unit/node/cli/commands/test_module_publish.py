@@ -93,7 +93,7 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
         """Process one save of a file as ``agentworld dev`` does, and return the JSON output."""
 
         async def run() -> None:
-            async with dev._open_session(f"http://{here}", "lake", Output.json) as workshop, asyncio.timeout(300):
+            async with dev._open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
                 sources = [dev._WatchedFile(file, None)]
                 while not sources[0].was_tried:
                     await workshop.reload_saved_files(sources, prune=prune)

@@ -1,0 +1,50 @@
+"""The facts about a deployment that the ledger cannot tell, which the control plane stores between passes."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+
+
+@dataclass(frozen=True, kw_only=True)
+class Checkpoint:
+    """The progress of one revision of a module's source. Without it, the revision is simply deployed again."""
+
+    revision: str = ""
+    active_since: int | None = None  #: the height at which this revision became active
+    proposal: int = 0
+    proposal_height: int = 0  #: distinguishes the proposal from another one with the same number after a restore
+    for_clients: tuple[str, ...] = ()
+    compared_base: str = ""  #: the hash of the world's manifest for which ``for_clients`` was computed
+    refused_attempt: str = ""  #: the fingerprint of the actions that the world refused
+    refusal_code: str = ""
+    refusal: str = ""
+
+    def encode(self) -> str:
+        """Return the checkpoint as JSON."""
+        return json.dumps(dataclasses.asdict(self), sort_keys=True)
+
+
+def parse_checkpoint(text: str, revision: str) -> Checkpoint:
+    """Return the stored checkpoint if it belongs to ``revision``, or else a new one."""
+    try:
+        stored = json.loads(text or "{}")
+        if stored.get("revision") != revision:
+            return Checkpoint(revision=revision)
+        return Checkpoint(
+            revision=revision,
+            active_since=None if stored["active_since"] is None else int(stored["active_since"]),
+            proposal=int(stored["proposal"]),
+            proposal_height=int(stored["proposal_height"]),
+            for_clients=tuple(map(str, stored["for_clients"])),
+            compared_base=str(stored["compared_base"]),
+            refused_attempt=str(stored["refused_attempt"]),
+            refusal_code=str(stored["refusal_code"]),
+            refusal=str(stored["refusal"]),
+        )
+    except (ValueError, TypeError, KeyError, AttributeError) as error:
+        remedy = "delete the record that contains it, which deploys the module again"
+        raise InvalidField("is damaged", field="deployment checkpoint", value=text, remedy=remedy) from error

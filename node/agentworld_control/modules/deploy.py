@@ -1,0 +1,146 @@
+"""Bring a module to its desired state through governance: upload, propose, dry-run, approve and apply.
+
+The deployment is level-based. Each round reads the ledger, plans, stores the checkpoint and submits actions. A call can
+therefore be cancelled at any point, and the next call continues. A call that has nothing to do writes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import commit_all
+from agentworld_client.proposal_diff import changes_for_clients
+from agentworld_client.submit import Agent
+from agentworld_control.conditions import DRIFTED
+from agentworld_control.modules.build import BuiltModule
+from agentworld_control.modules.checkpoint import parse_checkpoint
+from agentworld_control.modules.ledger import Target, read_ledger
+from agentworld_control.modules.plan import Action, Deployment, Helper, attempt_fingerprint, plan_deployment
+from agentworld_core.errors import Busy
+from agentworld_core.hashing import content_id
+from agentworld_core.signing import Ed25519Signer
+
+AGENT_PREFIX = "deploy-"
+DELETED = "its WorldModule was deleted"
+MAX_ROUNDS = 12
+MAX_CLIENT_CHANGES = 32
+_MAX_LINE_LENGTH = 256
+# These refusals mean that another signer was faster, or that the action was delayed. They say nothing about the module.
+_TRANSIENT_CODES = ("stale_base", "invalid_state", "already_exists", "expired", "nonce_used")
+
+Save = Callable[[str], Awaitable[object]]
+
+
+async def deploy_module(
+    client: GatewayClient,
+    module: BuiltModule,
+    *,
+    signers: Sequence[Ed25519Signer],
+    manual: bool = False,
+    revision: str = "",
+    checkpoint: str = "",
+    save: Save | None = None,
+    prefix: str = AGENT_PREFIX,
+) -> Deployment:
+    """Activate a module, or get as close as the governance keys in ``signers`` allow. With ``manual``, never approve.
+
+    ``checkpoint`` is the text that was last passed to ``save``, which must store it durably. Drift and a rejection stop
+    the deployment until ``revision`` changes. Errors of the gateway are raised, and refusals are part of the result.
+    """
+    target = Target(module_id=module.module_id, module=module)
+    revision = f"{module.manifest['wasm_hash']}/{revision}"
+    return await _converge(
+        client, target, signers=signers, manual=manual, revision=revision, stored=checkpoint, save=save, prefix=prefix
+    )
+
+
+async def deactivate_module(
+    client: GatewayClient,
+    module_id: str,
+    *,
+    signers: Sequence[Ed25519Signer],
+    reason: str = DELETED,
+    checkpoint: str = "",
+    save: Save | None = None,
+    prefix: str = AGENT_PREFIX,
+) -> Deployment:
+    """Deactivate a module and reject our open proposals for it, like ``deploy_module``. Its state and rows are kept."""
+    target = Target(module_id=module_id, reason=reason)
+    return await _converge(
+        client, target, signers=signers, manual=False, revision="inactive", stored=checkpoint, save=save, prefix=prefix
+    )
+
+
+def create_helpers(signer: Ed25519Signer, prefix: str) -> list[Helper]:
+    """Return the two agents of a governance key. The author of a proposal cannot approve it.
+
+    An agent ID belongs to the first key that registers it. The suffix can be computed only with the private key, so
+    that a player cannot block deployments by registering the ID first.
+    """
+    suffixes = [content_id(signer.sign(f"agentworld helper {prefix}{role}".encode()))[:8] for role in ("a", "b")]
+    return [Helper(f"{prefix}{signer.key_id[:8]}-{suffix}", signer.key_id) for suffix in suffixes]
+
+
+async def _converge(
+    client: GatewayClient,
+    target: Target,
+    *,
+    signers: Sequence[Ed25519Signer],
+    manual: bool,
+    revision: str,
+    stored: str,
+    save: Save | None,
+    prefix: str,
+) -> Deployment:
+    keys = {signer.key_id: signer for signer in signers}
+    helpers = [helper for key_id in sorted(keys) for helper in create_helpers(keys[key_id], prefix)]
+    checkpoint = parse_checkpoint(stored, revision)
+    submitted: list[Sequence[Action]] = []
+    for _ in range(MAX_ROUNDS):
+        view = await read_ledger(client, target, followed=checkpoint.proposal)
+        if view is None:
+            continue
+        plan = plan_deployment(target, view, checkpoint=checkpoint, helpers=helpers, prefix=prefix, manual=manual)
+        checkpoint = plan.checkpoint
+        if view.changes and checkpoint.compared_base != view.base and plan.deployment.reason != DRIFTED:
+            lines = await changes_for_clients(client, view.changes, code=target.module.code if target.module else b"")
+            checkpoint = replace(checkpoint, for_clients=_shorten(lines), compared_base=view.base)
+        if checkpoint.encode() != stored:
+            stored = checkpoint.encode()
+            if save is not None:
+                await save(stored)
+        # The same plan comes up again if the node that answered has not yet seen the block with these actions.
+        if not plan.actions or plan.actions in submitted:
+            for_clients = () if plan.deployment.reason == DRIFTED else checkpoint.for_clients
+            return replace(plan.deployment, proposal=checkpoint.proposal, for_clients=for_clients, checkpoint=stored)
+        submitted.append(plan.actions)
+        checkpoint = replace(checkpoint, refused_attempt="", refusal_code="", refusal="")
+        try:
+            await _submit(client, plan.actions, keys=keys, world_id=view.world_id)
+        except ActionNotTaken as error:
+            if error.code not in _TRANSIENT_CODES:
+                fingerprint = attempt_fingerprint(view, plan.actions)
+                checkpoint = replace(
+                    checkpoint, refused_attempt=fingerprint, refusal_code=error.code, refusal=str(error)
+                )
+    raise Busy(f"other proposals kept interrupting the deployment of {target.module_id}", remedy="try again later")
+
+
+async def _submit(
+    client: GatewayClient, actions: Sequence[Action], *, keys: Mapping[str, Ed25519Signer], world_id: str
+) -> None:
+    agents = {}
+    for helper in dict.fromkeys(action.helper for action in actions):
+        agents[helper] = Agent(keys[helper.key_id], world_id=world_id, actor_id=helper.agent_id)
+        await ConnectedAgent(client, agents[helper]).register()
+    await commit_all(client, [agents[action.helper].act(action.kind, action.payload) for action in actions])
+
+
+def _shorten(lines: list[str]) -> tuple[str, ...]:
+    if len(lines) > MAX_CLIENT_CHANGES:
+        lines = [*lines[: MAX_CLIENT_CHANGES - 1], f"and {len(lines) - MAX_CLIENT_CHANGES + 1} more changes"]
+    return tuple(line[:_MAX_LINE_LENGTH] for line in lines)
