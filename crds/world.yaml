@@ -4056,6 +4056,17 @@ spec:
                   message: threshold must not exceed the number of governance keys, or no change could ever be approved
                 default:
                   threshold: 1
+              agentKeySecrets:
+                description: Names of Secrets for the keys of agents that run in pods. The operator creates each Secret once,
+                  unless it exists, with a random entry `seed`. Mount it, and set AGENTWORLD_KEY_SEED_FILE to that file. The
+                  seeds are retained and backed up with the world's other keys. Ignored outside Kubernetes.
+                type: array
+                maxItems: 32
+                x-kubernetes-list-type: set
+                items:
+                  type: string
+                  maxLength: 253
+                  minLength: 1
               updateStrategy:
                 description: How and when running pods are replaced to apply a change.
                 type: object

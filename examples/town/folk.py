@@ -1,4 +1,7 @@
-"""Run forty agents with names and icons in the town, until Ctrl-C: ``python folk.py``."""
+"""Run forty agents with names and icons in the town, until Ctrl-C: ``python folk.py``.
+
+With ``--wait``, the program waits up to ten minutes for the world to start, as a pod that is deployed with it must.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from typing import Any
 from people import NEW, habit
 
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable
 from agentworld_client.submit import submit_all
 from agentworld_core.errors import AgentWorldError
 
@@ -88,9 +91,24 @@ async def main(connect: Callable[..., Any] = connect) -> None:
         await asyncio.gather(live(folk), *map(answer, folk))
 
 
+async def wait_for_gateway() -> None:
+    """Return once the gateway answers, or after about ten minutes."""
+    for _ in range(60):
+        try:
+            async with connect(agents=[]):  # tries for ten seconds
+                return
+        except (GatewayError, GatewayUnreachable) as error:
+            if not error.retryable:
+                raise
+            print(f"Waiting for the gateway: {error.message}", flush=True)
+            await asyncio.sleep(1)
+
+
 if __name__ == "__main__":
     try:
         with contextlib.suppress(KeyboardInterrupt):
+            if "--wait" in sys.argv:
+                asyncio.run(wait_for_gateway())
             asyncio.run(main())
     except GatewayUnreachable as error:
         sys.exit(f"Cannot reach the town ({error.message}): {START}. Set AGENTWORLD_GATEWAY to use another URL.")

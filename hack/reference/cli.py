@@ -46,6 +46,7 @@ ENVIRONMENT = {
     "AGENTWORLD_SHARE_AT": "Default of `agentworld share --at`. It also applies to `--share`.",
     "AGENTWORLD_DRAIN_SECONDS": "Default of `agentworld node --drain-seconds`.",
     "AGENTWORLD_DEBUG": "If set to `1`, an unexpected error prints its traceback.",
+    "AGENTWORLD_KEY_SEED_FILE": "A file with a secret seed. Agent keys are derived from it instead of being stored.",
     "XDG_DATA_HOME": "Worlds and agent keys are stored in its `agentworld` subdirectory. Default: `~/.local/share`.",
     "XDG_CACHE_HOME": "Base directory of the cache for compiled rules. Default: `~/.cache`.",
     "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY": (

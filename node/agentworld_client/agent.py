@@ -15,7 +15,7 @@ from typing import Any, overload
 
 from agentworld_client import keys
 from agentworld_client._moved import keep_old_names
-from agentworld_client.agent_keys import kept
+from agentworld_client.agent_keys import SEED_VARIABLE, kept
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
 from agentworld_client.gateway import GatewayClient
@@ -85,7 +85,10 @@ class ConnectedAgent:
                 else:
                     raise
         if is_taken:
-            remedy = "use the key that registered this agent, or choose a different ID"
+            remedy = (
+                "use the key that registered this agent, or choose a different ID. To keep agent keys when a container"
+                f" restarts, set {SEED_VARIABLE} to a file in a mounted Secret"
+            )
             raise Unauthorized("is registered with a different key", field="agent", value=self.id, remedy=remedy)
 
     async def leave(self) -> Receipt:
@@ -210,7 +213,8 @@ async def connect(
 
     ``gateway`` is one address, or several separated by commas. It defaults to the environment variable
     AGENTWORLD_GATEWAY, and then to this machine. ``key`` is a private key file or a signer. Without it, a key is
-    generated for each agent and stored for the next run.
+    generated for each agent and stored for the next run. If the environment variable AGENTWORLD_KEY_SEED_FILE names a
+    file, each agent's key is derived from the seed in that file instead.
 
     If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
     restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.

@@ -1,10 +1,15 @@
-"""The current user's store of agent keys, with one key file per agent and world."""
+"""The default keys of agents: derived from a seed file, or else stored in one file per agent and world."""
 
 from __future__ import annotations
+
+import hmac
+import os
+from pathlib import Path
 
 from agentworld_client._moved import keep_old_names
 from agentworld_client.keys import generate, load, save
 from agentworld_client.util.files import user_data_dir
+from agentworld_client.util.secret_files import read_secret
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.fork_state import embedded_state
@@ -13,12 +18,32 @@ from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.state import AgentRecord, LeftRecord
 
+SEED_VARIABLE = "AGENTWORLD_KEY_SEED_FILE"
+
+
+def seed_file() -> Path | None:
+    """Return the file with the seed of all agent keys, if the environment names one."""
+    path = os.environ.get(SEED_VARIABLE)
+    return Path(path) if path else None
+
+
+def derive_key(seed: str, agent: str) -> Ed25519Signer:
+    """Derive an agent's key from a seed. Changing this formula would lock users out of their agents.
+
+    The key does not depend on the world, so the seed also works in a fork, which inherits the agents' public keys.
+    """
+    message = f"agentworld/v1/agent_key/{check_id(agent, field='agent')}"
+    return Ed25519Signer(hmac.digest(seed.encode(), message.encode(), "sha256"))
+
 
 def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
     """Return the stored key of an agent in a world, and create it on first use.
 
-    An agent that a fork has inherited from its parent world reuses the key that it had there.
+    An agent that a fork has inherited from its parent world reuses the key that it had there. If the environment
+    names a seed file, the key is derived from the seed instead, and nothing is stored.
     """
+    if (seed_path := seed_file()) is not None:
+        return derive_key(read_secret(seed_path, field=SEED_VARIABLE), agent)
     world = f"{check_id(genesis.world_id, field='world_id')}-{genesis_hash(genesis)[:12]}"
     # World names have no dots, so this directory cannot collide with the data directory of a world.
     path = user_data_dir() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"

@@ -181,6 +181,10 @@ STATE_NEARLY_FULL = "StateNearlyFull"
 #: Action: Rename the object, or give the World another name.
 FOREIGN_OBJECT = "ForeignObject"
 
+#: A Secret of `spec.agentKeySecrets` was deleted or has no valid seed. The operator does not replace a lost seed.
+#: Action: Restore the Secret from a backup, or remove its name from the list.
+AGENT_KEYS_MISSING = "AgentKeysMissing"
+
 #: The World that `spec.world` refers to does not exist in the namespace.
 #: Action: Create the World.
 WORLD_MISSING = "WorldMissing"

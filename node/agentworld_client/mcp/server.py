@@ -8,9 +8,11 @@ HTTP with one bearer token per agent. ``serving`` is the entry point.
 from __future__ import annotations
 
 import asyncio
+import errno
 import hmac
 import json
 import logging
+import re
 import socket
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
@@ -26,12 +28,14 @@ from mcp.server.auth.provider import AccessToken
 from mcp.server.lowlevel import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
+from mcp.server.transport_security import TransportSecuritySettings
 from mcp.types import INVALID_REQUEST, CallToolResult, ListToolsResult, TextContent, Tool, ToolAnnotations
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.mcp.player import Player, WorldView, quoted
+from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
 from agentworld_client.mcp.tool_schemas import PortableSchema, portable_tool_names
 from agentworld_client.mcp.transcript import Transcript, is_seal_id
@@ -65,6 +69,7 @@ INSTRUCTIONS = (
 _NOT_FOR_MODELS = frozenset({AGENT_REGISTER, MAILBOX_CLEAR, *GOVERNANCE_KINDS})
 _READ_ONLY_TOOLS = ("look", "wait", "read")
 _TEXT = {"type": "string"}
+_LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 _OUTAGES = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable)
 
 
@@ -289,21 +294,28 @@ class WorldServer(Server[Any]):
                 if session is not None:
                     self._start(session.send_tool_list_changed())
 
-    def _authenticate(self, authorization: str) -> AuthenticatedUser | None:
+    def _authenticate(self, authorization: str, tokens: TokenDirectory | None = None) -> AuthenticatedUser | None:
         """Return the agent whose current token is in an Authorization header, or None."""
         scheme, _, token = authorization.partition(" ")
+        if scheme.lower() != "bearer":
+            return None
+        agent = self._find_agent(token) if tokens is None else tokens.find_agent(token, now_ms=monotonic_ms())
+        if agent is None:
+            return None
+        subject = content_id(token.encode())  # Tie the session to its token, so that it ends when the token is revoked.
+        return AuthenticatedUser(AccessToken(token=token, client_id=agent, subject=subject, scopes=[]))
+
+    def _find_agent(self, token: str) -> str | None:
+        """Return the ID of the agent for which the server has generated this token, or None."""
         player = self._watch.players.get(token.partition(".")[0])
-        if scheme.lower() != "bearer" or player is None:
+        if player is None:
             return None
         try:
             expected = current_token(player.me, self._watch.genesis_hash)
         except AgentWorldError as error:
             log.warning("failed to authenticate a request: %s", error)
             return None
-        if not hmac.compare_digest(token.encode(), expected.encode()):
-            return None
-        subject = content_id(token.encode())  # Tie the session to its token, so that it ends when the token is revoked.
-        return AuthenticatedUser(AccessToken(token=token, client_id=player.me.id, subject=subject, scopes=[]))
+        return player.me.id if hmac.compare_digest(token.encode(), expected.encode()) else None
 
     def _caller(self, ctx: Any) -> str:
         """Return the id of the calling agent: the authenticated user over HTTP, and otherwise the first agent."""
@@ -391,19 +403,37 @@ class WorldServer(Server[Any]):
         async with stdio_server(lines) as (read, write):
             await self.run(read, write, self.create_initialization_options())
 
-    async def on_http(self, listening: socket.socket) -> None:
-        """Serve clients at the path ``/mcp`` of a loopback socket until canceled. Each needs one of the ``tokens``."""
-        app = self.streamable_http_app(json_response=True, json_cancel_on_disconnect=True, max_request_body_size=2**17)
+    async def on_http(
+        self, listening: socket.socket, *, tokens: TokenDirectory | None = None, allowed_hosts: Sequence[str] = ()
+    ) -> None:
+        """Serve clients at the path ``/mcp`` of a socket until canceled. ``/healthz`` answers probes without a token.
+
+        Each client needs one of the server's tokens or, if ``tokens`` is given, a token from that directory. Its Host
+        header must name the loopback interface or one of ``allowed_hosts``, which prevents DNS rebinding.
+        """
+        hosts = {host.lower() for host in (*_LOOPBACK_HOSTS, *allowed_hosts)}
+        # We check the Host header ourselves, because the SDK's refusal names no remedy.
+        security = TransportSecuritySettings(
+            validate_host=False, allowed_origins=[f"http://{host}:*" for host in _LOOPBACK_HOSTS]
+        )
+        app = self.streamable_http_app(
+            json_response=True, json_cancel_on_disconnect=True, max_request_body_size=2**17, transport_security=security
+        )
+        source = "printed by `agentworld mcp`" if tokens is None else "from the server's --tokens directory"
 
         async def authenticated_app(scope: Any, receive: Any, send: Any) -> None:
-            if user := self._authenticate(dict(scope["headers"]).get(b"authorization", b"").decode("latin-1")):
-                await app({**scope, "user": user}, receive, send)  # the SDK binds each session to its user
+            if scope["path"] == "/healthz":  # The kubelet sends no token, and the pod's address as the host.
+                await _send_json(send, 200, {"serving": True})
                 return
-            headers = [(b"www-authenticate", b"Bearer"), (b"content-type", b"application/json")]
-            await send({"type": "http.response.start", "status": 401, "headers": headers})
-            message = "send the header `Authorization: Bearer TOKEN`, with a token printed by `agentworld mcp`"
-            error = {"jsonrpc": "2.0", "id": None, "error": {"code": INVALID_REQUEST, "message": message}}
-            await send({"type": "http.response.body", "body": json.dumps(error).encode()})  # clients show no other text
+            headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
+            host = re.sub(r":\d+$", "", headers.get(b"host", "")).lower()
+            user = self._authenticate(headers.get(b"authorization", ""), tokens)
+            if user is None:
+                await _refuse(send, 401, f"send the header `Authorization: Bearer TOKEN`, with a token {source}")
+            elif host not in hosts:
+                await _refuse(send, 421, f"the host {host!r} is not allowed; pass it to `agentworld mcp --allow-host`")
+            else:
+                await app({**scope, "user": user}, receive, send)  # the SDK binds each session to its user
 
         # A client loses its call if it reuses a connection just as the server closes it, so the keep-alive is long.
         config = uvicorn.Config(authenticated_app, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
@@ -426,19 +456,39 @@ class _HttpServer(uvicorn.Server):
         return nullcontext()  # the program handles signals, because it must seal transcripts
 
 
-def listen(port: int, *, field: str = "http") -> socket.socket:
-    """Open a listening socket on 127.0.0.1 for ``on_http``; ``field`` names the option in errors."""
+async def _refuse(send: Any, status: int, message: str) -> None:
+    """Answer an HTTP request with a JSON-RPC error, because clients show no other text."""
+    error = {"code": INVALID_REQUEST, "message": message}
+    await _send_json(send, status, {"jsonrpc": "2.0", "id": None, "error": error})
+
+
+async def _send_json(send: Any, status: int, body: dict[str, Any]) -> None:
+    headers = [(b"content-type", b"application/json")]
+    if status == 401:
+        headers.append((b"www-authenticate", b"Bearer"))
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.body", "body": json.dumps(body).encode()})
+
+
+def listen(port: int, *, field: str = "http", host: str = "127.0.0.1") -> socket.socket:
+    """Open a listening socket on the IP address ``host`` for ``on_http``; ``field`` names the port option in errors."""
     if type(port) is not int or not 0 <= port <= 65535:
         raise InvalidField("must be a port number", field=field, value=port, remedy="use 0 for a free port")
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    dual_stack = host == "::" and socket.has_dualstack_ipv6()
     try:
-        return socket.create_server(("127.0.0.1", port), backlog=2048)
+        return socket.create_server((host, port), family=family, backlog=2048, dualstack_ipv6=dual_stack)
     except OSError as error:
+        if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+            remedy = "use 0.0.0.0 for all IPv4 addresses"
+            raise InvalidField("is not an address of this machine", field="--host", value=host, remedy=remedy) from None
         raise InvalidField(reason_of(error), field=field, value=port, remedy="use 0 for a free port") from None
 
 
 def url_of(listening: socket.socket) -> str:
     """Return the address at which ``on_http`` serves this socket."""
-    return f"http://127.0.0.1:{listening.getsockname()[1]}/mcp"
+    host, port = listening.getsockname()[:2]
+    return f"http://[{host}]:{port}/mcp" if ":" in host else f"http://{host}:{port}/mcp"
 
 
 def _explain(error: Exception) -> str:

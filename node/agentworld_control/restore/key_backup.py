@@ -65,12 +65,14 @@ class BackedUpKey:
 class KeyBackup:
     """Everything besides the blocks that is needed to restore a world: manifests, keys and network identities.
 
-    ``keys`` are keyed by MembershipKey name, and ``identities`` by validator ID.
+    ``keys`` are keyed by MembershipKey name, and ``identities`` by validator ID. ``agent_seeds`` has the seeds of
+    ``spec.agentKeySecrets`` by the name of their Secret.
     """
 
     manifests: Sequence[Mapping[str, Any]]
     keys: Mapping[str, BackedUpKey]
     identities: Mapping[str, Ed25519Signer]
+    agent_seeds: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False)
 
     @property
     def key_ids(self) -> set[str]:
@@ -108,12 +110,15 @@ class KeyBackup:
             }
             for name, key in self.keys.items()
         }
-        return {
+        document: dict[str, Any] = {
             "format": FORMAT,
             "manifests": list(self.manifests),
             "keys": keys,
             "identities": {name: _to_pem(signer) for name, signer in self.identities.items()},
         }
+        if self.agent_seeds:  # An empty entry would change the backup, and so the node configuration, of every world.
+            document["agentSeeds"] = dict(self.agent_seeds)
+        return document
 
     def completed(self, others: Sequence[KeyBackup], directory: Directory) -> KeyBackup:
         """Return a copy of this backup, with missing private keys and network identities filled in from other backups.
@@ -156,6 +161,7 @@ class KeyBackup:
                 manifests=tuple(document["manifests"]),
                 keys={name: _parse_key(item) for name, item in document["keys"].items()},
                 identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
+                agent_seeds={name: str(seed) for name, seed in document.get("agentSeeds", {}).items()},
             )
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             raise InvalidField("is not a valid key backup", field="keys") from error

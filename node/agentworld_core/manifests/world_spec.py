@@ -718,6 +718,10 @@ class WorldSpec:
     replay: RedeliverySpec = dataclasses.field(default_factory=RedeliverySpec)
     #: Governance keys, which authorize membership changes and key revocations.
     governance: GovernanceSpec = GovernanceSpec()
+    #: Names of Secrets for the keys of agents that run in pods. The operator creates each Secret once, unless it
+    #: exists, with a random entry `seed`. Mount it, and set AGENTWORLD_KEY_SEED_FILE to that file. The seeds are
+    #: retained and backed up with the world's other keys. Ignored outside Kubernetes.
+    agent_key_secrets: Annotated[tuple[str, ...], unique_strings(object_name, 32), NoServerDefault()] = ()
     #: How and when running pods are replaced to apply a change.
     update_strategy: Annotated[UpdateStrategySpec, NoServerDefault()] = UpdateStrategySpec()
     paused: bool = False  #: Pause reconciliation. The operator changes nothing, and running pods keep running.

@@ -124,6 +124,8 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
             message for volume_reason, message in facts.volume_problems.values() if volume_reason == reason
         ]:
             yield reason, "; ".join(messages)
+    if facts.agent_seed_problems:
+        yield reasons.AGENT_KEYS_MISSING, f"spec.agentKeySecrets: {'. Also, '.join(facts.agent_seed_problems)}"
     # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
     # the keys in a bucket evidently depends on them being there.
     restore, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem

@@ -61,6 +61,8 @@ class WorldFacts(ObservedWorld):
     """The reason why a requested transfer of the sequencer's Lease has not finished, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
+    agent_seed_problems: tuple[str, ...]
+    """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
     rollout_step: RolloutStep | None
     """The validator that the rollout is replacing, or its reason for waiting. None if no rollout is in progress."""
     replay_rows: Sequence[Mapping[str, Any]]

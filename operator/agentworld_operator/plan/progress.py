@@ -22,6 +22,7 @@ _BLOCKING_REASONS = (
     reasons.INVALID_GENESIS,
     reasons.GENESIS_MISMATCH,
     reasons.FOREIGN_OBJECT,
+    reasons.AGENT_KEYS_MISSING,
     reasons.OBJECTS_REFUSED,
     reasons.IMAGE_PULL_FAILED,
     reasons.NODE_CRASHING,

@@ -23,7 +23,7 @@ from agentworld_operator.resources.objects import label
 log = logging.getLogger(__name__)
 
 
-def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
+def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mapping[str, str]) -> SealedKeys:
     """Return the encrypted and signed key backup for the nodes to upload. It is empty if the World has no recipients.
 
     The previous backup is returned if the keys and manifests are unchanged, or if encryption is not available.
@@ -40,6 +40,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
         identities={
             node.node_id: backend.identities[node.name] for node in topology.staying if node.name in backend.identities
         },
+        agent_seeds=agent_seeds,
     )
     previous = _read_previous_backup(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
     try:

@@ -25,6 +25,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
 from agentworld_operator.plan.keys import SPEC_GENERATION
 from agentworld_operator.reconcile.adoption import AdoptionResult
+from agentworld_operator.reconcile.agent_seeds import KNOWN_SEEDS, restore_agent_seeds
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.reconcile.scope import WorldScope
@@ -129,6 +130,9 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
+    if world.spec.agent_key_secrets:
+        # The restored world already has its agents, so a seed that the backup lacks must be reported as missing.
+        genesis["metadata"]["annotations"][KNOWN_SEEDS] = ",".join(sorted(world.spec.agent_key_secrets))
     if handoff.past is not None:
         genesis["metadata"]["annotations"][RESTORED_FROM] = json.dumps(as_manifest(handoff.past))
     if handoff.renewal is not None:
@@ -196,4 +200,4 @@ async def _create_keys(scope: WorldScope, handoff: RestoreHandoff) -> list[str]:
     governance = {name: active_key_ids[name] for name in scope.topology.governance_keys if name in active_key_ids}
     config_map = files.documents_config_map(world.metadata, membership_config(world.name), statements)
     await applier.create({**config_map, "data": governance})
-    return conflicting
+    return conflicting + await restore_agent_seeds(scope, handoff.kept.agent_seeds)

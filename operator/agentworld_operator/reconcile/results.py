@@ -126,6 +126,7 @@ def assemble_facts(
         comparer=cluster.comparer,
         restarting=cluster.restarting,
         volume_problems=changes.workloads.volume_problems if changes is not None else {},
+        agent_seed_problems=changes.workloads.agent_seed_problems if changes is not None else (),
         outdated=rollout.outdated if rollout is not None else (),
         rollout_step=rollout.step if rollout is not None else None,
         # Alerts

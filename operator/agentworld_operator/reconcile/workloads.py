@@ -26,6 +26,7 @@ from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.sinks import Sinks
+from agentworld_operator.reconcile.agent_seeds import ensure_agent_seeds
 from agentworld_operator.reconcile.backend import key_dir_revision
 from agentworld_operator.reconcile.cleanup import (
     clear_force_annotations,
@@ -67,6 +68,8 @@ class WorkloadResult:
     """The reason and message for each validator whose volume is nearly full or stuck."""
     due_ms: tuple[int, ...]
     """The times at which a volume must be checked again, in Unix milliseconds."""
+    agent_seed_problems: tuple[str, ...] = ()
+    """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
 
 
 async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
@@ -106,13 +109,14 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     # old height there and report the blocks as lost again.
     if nodes.reached >= min(scope.recorded_height, scope.status_height):
         await _record_reached_height(scope, nodes)
-    await _ensure_shared_objects(scope, nodes, sinks)
+    agent_seeds = await ensure_agent_seeds(scope)
+    await _ensure_shared_objects(scope, nodes, sinks, agent_seeds=agent_seeds.seeds)
     result = await _ensure_nodes(scope, nodes)
     directory = nodes.membership.in_force
     departed = await delete_departed_validators(scope, directory) if directory is not None else []
     await clear_force_annotations(scope, nodes, departed)
     await delete_unused_resources(scope, directory)
-    return result
+    return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems)
 
 
 async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> None:
@@ -137,7 +141,9 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
-async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> None:
+async def _ensure_shared_objects(
+    scope: WorldScope, nodes: NodeObservation, sinks: Sinks, *, agent_seeds: Mapping[str, str]
+) -> None:
     """Apply the nodes' ConfigMap, Services, NetworkPolicies, sinks Secret, disruption budget, RBAC and Leases."""
     applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
     pods = applier.children.get("Pod", {})
@@ -149,7 +155,7 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
         membership.peer_ids,
         peer_ports,
         reached=scope.recorded_height,
-        sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash),
+        sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash, agent_seeds=agent_seeds),
         restored=scope.restored_from,
         rekey=scope.rekey,
         remote_peers=remote_peers,

@@ -255,7 +255,7 @@ def _has_key_secrets(scope: WorldScope) -> bool:
 def _has_unwatched_wait(scope: WorldScope, facts: WorldFacts) -> bool:
     """Return whether the World waits for something whose arrival may cause no watch event."""
     is_fetching_genesis = scope.applier.get_owned("Pod", objects.genesis_pod(scope.world.name)) is not None
-    lacks_input = facts.wrong_keys or facts.module_errors or facts.unsigned
+    lacks_input = facts.wrong_keys or facts.module_errors or facts.unsigned or facts.agent_seed_problems
     is_blocked = facts.blocker or facts.cluster.foreign or facts.cluster.refused
     return bool(is_fetching_genesis or lacks_input or is_blocked)
 

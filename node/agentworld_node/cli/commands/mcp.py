@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import ipaddress
+import re
 import signal
 import sys
 from contextlib import AsyncExitStack
@@ -12,7 +14,10 @@ from typing import Annotated
 import typer
 
 from agentworld_client.agent import ConnectedAgent, connect
+from agentworld_client.agent_keys import seed_file
+from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.extras import need_extra
 from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import InvalidField
@@ -23,6 +28,7 @@ from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import errors, print_rows
 
+DEFAULT_HOST = "127.0.0.1"
 GATEWAY_TIMEOUT_SECONDS = 20
 """How long to retry an unreachable gateway before the model receives an error."""
 
@@ -46,7 +52,25 @@ async def mcp(
             min=0,
             max=65535,
             metavar="PORT",
-            help="Serve HTTP on this port of 127.0.0.1. Use 0 for any free port.",
+            help="Serve HTTP on this port. Use 0 for any free port.",
+        ),
+    ] = None,
+    host: Annotated[
+        str, typer.Option(metavar="ADDRESS", help="The IP address to listen on. Any but loopback requires --tokens.")
+    ] = DEFAULT_HOST,
+    allow_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            help="A host name that clients use in the URL, such as a Service. Repeat it or separate names with commas.",
+        ),
+    ] = None,
+    token_dir: Annotated[
+        Path | None,
+        typer.Option(
+            "--tokens",
+            metavar="DIR",
+            help="Read each agent's token from the file DIR/ID, follow changes of the files, and print no tokens.",
         ),
     ] = None,
     key: Annotated[
@@ -87,6 +111,7 @@ async def mcp(
     Examples:
         agentworld mcp --agent ada
         agentworld mcp --agent ada,bob --http 0 --record transcripts
+        agentworld mcp --agent ada --http 8000 --host 0.0.0.0 --allow-host mcp.example.com --tokens /tokens
     """
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
@@ -100,10 +125,16 @@ async def mcp(
         )
     if model and record is None:
         raise InvalidField("is used only in transcripts", field="--model", remedy="add --record DIR")
+    if port is None and (host != DEFAULT_HOST or allow_host or token_dir):
+        raise InvalidField("is required by --host, --allow-host and --tokens", field="--http", remedy="add --http PORT")
+    if renew and token_dir is not None:
+        raise InvalidField("cannot be combined with --tokens", field="--renew", remedy="change the token files instead")
+    allowed_hosts = _parse_hosts(host, allow_host or [], has_tokens=token_dir is not None)
+    tokens = None if token_dir is None else TokenDirectory(token_dir, sorted(set(names)), now_ms=monotonic_ms())
     raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
     async with AsyncExitStack() as stack:
-        listener = None if port is None else stack.enter_context(listen(port, field="--http"))
+        listener = None if port is None else stack.enter_context(listen(port, field="--http", host=host))
         connected_agents = await stack.enter_async_context(
             connect(gateway, key=key, agents=names, patience=GATEWAY_TIMEOUT_SECONDS)
         )
@@ -113,8 +144,8 @@ async def mcp(
             if listener is None:
                 await _print_renewed_tokens(connected_agents, output)
                 return
-        # With --key we skip this, because the key file may already have a token from an earlier world.
-        elif listener is not None and key is None:
+        # With --key or a seed we skip this, because the key may already have a token from an earlier world.
+        elif listener is not None and tokens is None and key is None and seed_file() is None:
             await asyncio.gather(*map(create_secret_if_new, connected_agents))
         # A stdio client waits for the response to `initialize`, which must not depend on a block being committed.
         server = await stack.enter_async_context(
@@ -127,16 +158,39 @@ async def mcp(
                 wait_to_join=listener is not None,
             )
         )
-        server_task = asyncio.create_task(server.on_stdio() if listener is None else server.on_http(listener))
+        if listener is None:
+            server_task = asyncio.create_task(server.on_stdio())
+        else:
+            server_task = asyncio.create_task(server.on_http(listener, tokens=tokens, allowed_hosts=allowed_hosts))
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(signal_number, server_task.cancel)
-        if listener is not None:
+        if listener is not None and token_dir is not None:
+            _print_token_files(url_of(listener), {name: str(token_dir / name) for name in names}, output)
+        elif listener is not None:
             _print_tokens(url_of(listener), server.tokens, output)
         elif sys.stdin.isatty():
             errors.print(
                 "[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]"
             )
         await _until_first_ends(server_task, server.following)
+
+
+def _parse_hosts(host: str, allow_host: list[str], *, has_tokens: bool) -> list[str]:
+    """Validate --host and --allow-host, and return the names that a request's Host header may have."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        remedy = "use 127.0.0.1 for this machine only, or 0.0.0.0 for all IPv4 addresses"
+        raise InvalidField("must be an IP address", field="--host", value=host, remedy=remedy) from None
+    if not address.is_loopback and not has_tokens:
+        message = "requires --tokens, because generated tokens would be printed to the server's log"
+        raise InvalidField(message, field="--host", value=host, remedy="add --tokens DIR, with one file per agent")
+    names = [name.strip() for value in allow_host for name in value.split(",")]
+    for name in names:
+        if not re.fullmatch(r"[\w.-]+|\[[0-9a-fA-F:.]+\]", name):
+            remedy = "give the exact name without a scheme or port, such as mcp.example.com"
+            raise InvalidField("must be a host name", field="--allow-host", value=name, remedy=remedy)
+    return [*names, f"[{address}]" if address.version == 6 else str(address)]
 
 
 async def _until_first_ends(server_task: asyncio.Task[None], follower_task: asyncio.Task[None]) -> None:
@@ -156,6 +210,13 @@ async def _print_renewed_tokens(agents: list[ConnectedAgent], output: Output) ->
         print_json({"tokens": tokens})
     else:
         print_rows(["Agent", "Header"], [(name, f"Authorization: Bearer {token}") for name, token in tokens.items()])
+
+
+def _print_token_files(url: str, files: dict[str, str], output: Output) -> None:
+    if output is Output.json:
+        print_json({"url": url, "token_files": files})
+    else:
+        print_rows(["Agent", "Address", "Token file"], [(name, url, path) for name, path in files.items()])
 
 
 def _print_tokens(url: str, tokens: dict[str, str], output: Output) -> None:
