@@ -63,6 +63,7 @@ nav:
       - operations/backup-and-restore.md
       - operations/disaster-recovery.md
       - operations/monitoring.md
+      - operations/deployment-status.md
       - operations/revocations-and-alerts.md
       - operations/troubleshooting.md
       - operations/multi-party-worlds.md

@@ -48,8 +48,7 @@ def key_status(
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
-    is_requested = _is_rotation_requested(facts, key, generations)
-    progress = key_progress(facts, conditions, wait=wait, is_rotation_requested=is_requested)
+    progress = key_progress(facts, conditions, wait=wait)
     next_rotation_at_ms = next_rotation_ms(
         key.spec, generations.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms
     )

@@ -100,9 +100,7 @@ def validator_progress(facts: WorldFacts, node: NodePlan, *, ready: Condition, d
     return Progress(faults=faults, work=work)
 
 
-def key_progress(
-    facts: WorldFacts, conditions: Sequence[Condition], *, wait: Condition | None, is_rotation_requested: bool
-) -> Progress:
+def key_progress(facts: WorldFacts, conditions: Sequence[Condition], *, wait: Condition | None) -> Progress:
     """Return the progress of a MembershipKey. ``wait`` is the one of its ``conditions`` that reports unfinished work.
 
     A pause or hibernation postpones a rotation. It does not excuse a revocation, because a deployment that succeeds
@@ -117,8 +115,6 @@ def key_progress(
     if spec.paused or spec.hibernated:
         reason = reasons.PAUSED if spec.paused else reasons.HIBERNATED
         return Progress(faults=faults, work=work, idle_reason=reason, is_stopped=_is_world_stopped(facts))
-    if is_rotation_requested:  # it may be waiting for the overlap of the previous rotation to end
-        work += [item for item in conditions if (item.type, item.status) == (reasons.ROTATING, TRUE)]
     return Progress(faults=faults, work=work)
 
 

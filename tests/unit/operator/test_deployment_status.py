@@ -80,14 +80,14 @@ async def test_an_edit_is_in_progress_until_no_work_remains(edit: dict[str, Any]
     await assert_no_work_remains(harness)
 
 
-@pytest.mark.parametrize("name", ["aurora-0", "aurora-governance"])
-async def test_a_rotation_is_reached_when_the_new_key_signs(name: str) -> None:
+@pytest.mark.parametrize(("name", "step"), [("aurora-0", "Overlap"), ("aurora-governance", "AsExpected")])
+async def test_a_rotation_is_reached_when_the_new_key_signs(name: str, step: str) -> None:
     harness, key = await running(1), ("MembershipKey", name)
     for generation in (2, 3):
         harness.apply(*key, generation=generation, rotation={"overlap": "1h"})
         assert await wait(harness, key) == "Current"
         assert harness.status(*key)["activeGeneration"] == generation
-        assert harness.condition(*key, "Rotating") == ("True", "Overlap")
+        assert harness.condition(*key, "Rotating")[1] == step
 
 
 async def test_a_revocation_is_reached_when_all_nodes_have_it_and_stays_so_in_hibernation() -> None:
@@ -147,7 +147,7 @@ async def test_a_suspended_validator_is_reached_after_its_pod_has_stopped() -> N
 
 async def test_an_update_outside_its_window_is_reached() -> None:
     harness = await running(1)
-    harness.apply(*WORLD, image={"tag": "2"}, updateStrategy={"windows": [{"cron": "0 12 * * *", "duration": "1h"}]})
+    harness.apply(*WORLD, image={"tag": "2"}, updateStrategy={"window": {"start": "22:00", "end": "23:00"}})
     assert await wait(harness) == "Current"
     assert harness.condition(*WORLD, "Progressing") == ("False", "RolloutPending")
     await assert_no_work_remains(harness)

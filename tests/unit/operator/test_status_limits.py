@@ -18,6 +18,9 @@ from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest, world
 
 EMPTY_CLUSTER = ClusterObservation(
+    live_pods=(),
+    updating_deployments=(),
+    canary_failures={},
     validators={},
     gateways={},
     observers={},
@@ -63,6 +66,7 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
         blocker=None,
         ignored_restore="",
         module_errors=(),
+        changed_artifacts=(),
         next_step="",
         card="",
         evidence={},

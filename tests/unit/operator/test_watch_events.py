@@ -79,11 +79,25 @@ def test_deployment_triggers_a_reconcile_when_its_pods_are_rejected() -> None:
     watches = WatchMemory()
     progress = {"type": "Progressing", "status": "True"}
     refusal = {"type": "ReplicaFailure", "status": "True"}
-    made = labelled("d", status={"conditions": [progress], "replicas": 1})
+    made = labelled("d", status={"conditions": [progress], "replicas": 1, "updatedReplicas": 1})
     assert watches.on_event("Deployment", "ADDED", made) == KEY
     assert watches.on_event("Deployment", "MODIFIED", labelled("d", 2, status={"conditions": [progress]})) is None
     refused = labelled("d", 3, status={"conditions": [progress, refusal]})
     assert watches.on_event("Deployment", "MODIFIED", refused) == KEY
+
+
+def test_deployment_triggers_a_reconcile_when_its_last_old_pod_is_gone() -> None:
+    watches = WatchMemory()
+    assert watches.on_event("Deployment", "ADDED", labelled("d", status={"replicas": 2, "updatedReplicas": 1})) == KEY
+    finished = labelled("d", 2, status={"replicas": 1, "updatedReplicas": 1})
+    assert watches.on_event("Deployment", "MODIFIED", finished) == KEY
+
+
+def test_a_status_that_is_reset_to_its_default_triggers_a_reconcile() -> None:
+    watches = WatchMemory()
+    written = labelled("aurora", status={"observedGeneration": 1, "phase": "Ready"})
+    assert watches.on_event("World", "ADDED", written) == KEY
+    assert watches.on_event("World", "MODIFIED", labelled("aurora", 2, status={"observedGeneration": 0})) == KEY
 
 
 def test_service_triggers_a_reconcile_when_it_gets_an_address() -> None:

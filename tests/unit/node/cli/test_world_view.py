@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 
 import pytest
+from rich.console import Console
 
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
-from agentworld_node.cli.world_view import observe_command
+from agentworld_node.cli.kubectl_status import build_world_state
+from agentworld_node.cli.world_view import observe_command, world_table
 from agentworld_node.supervisor.status import NodeState, WorldState
 
 NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
@@ -26,3 +28,12 @@ def test_observe_command_uses_a_running_local_node_as_peer(tmp_path, runs):
     ]
     state = WorldState(world="ada", world_id="w", genesis_hash="ab", gateway="", data=str(tmp_path), nodes=tuple(nodes))
     assert observe_command(state).endswith(f"--peer {runs}:1")
+
+
+def test_an_unknown_height_is_not_shown_as_zero(capsys):
+    gateway = {"metadata": {"name": "gw", "labels": {"app.kubernetes.io/component": "gateway"}}}
+    validator = {"kind": "Validator", "metadata": {"name": "ada-0"}, "spec": {}, "status": {"directoryEpoch": 1}}
+    state = build_world_state({"metadata": {"name": "ada"}, "spec": {}}, [validator], [gateway])
+    Console(width=200, color_system=None).print(world_table(state))
+    rows = {words[0]: words[3:5] for words in map(str.split, capsys.readouterr().out.splitlines()) if words}
+    assert (rows["ada-0"], rows["gw"]) == (["0", "0"], ["-", "-"])
