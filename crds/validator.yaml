@@ -148,6 +148,70 @@ spec:
                       description: Value of the environment variable.
                       type: string
                       maxLength: 4096
+                    valueFrom:
+                      description: Source of the value. A change of the referenced entry starts a rolling update.
+                      type: object
+                      properties:
+                        configMapKeyRef:
+                          description: Entry of a ConfigMap.
+                          type: object
+                          required: [name, key]
+                          properties:
+                            name:
+                              description: Name of the object, in the namespace of this resource.
+                              type: string
+                              maxLength: 253
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                                message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-'' and ''.'''
+                            key:
+                              description: Key of the entry.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                            optional:
+                              description: Start the pod even if the object or the entry does not exist.
+                              type: boolean
+                        secretKeyRef:
+                          description: Entry of a Secret.
+                          type: object
+                          required: [name, key]
+                          properties:
+                            name:
+                              description: Name of the object, in the namespace of this resource.
+                              type: string
+                              maxLength: 253
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                                message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-'' and ''.'''
+                            key:
+                              description: Key of the entry.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                            optional:
+                              description: Start the pod even if the object or the entry does not exist.
+                              type: boolean
+                        fieldRef:
+                          description: Field of the pod.
+                          type: object
+                          required: [fieldPath]
+                          properties:
+                            fieldPath:
+                              description: Path of the field, such as spec.nodeName.
+                              type: string
+                              maxLength: 400
+                              minLength: 1
+                            apiVersion:
+                              description: API version of the path.
+                              type: string
+                              maxLength: 32
+                              enum: [v1]
+                  x-kubernetes-validations:
+                  - rule: '!has(self.valueFrom) || [has(self.value) && self.value != '''', has(self.valueFrom.configMapKeyRef),
+                      has(self.valueFrom.secretKeyRef), has(self.valueFrom.fieldRef)].filter(x, x).size() == 1'
+                    message: 'a variable must have exactly one source: set either value, or one of configMapKeyRef, secretKeyRef
+                      and fieldRef in valueFrom'
               nodeSelector:
                 description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                 type: object
@@ -986,6 +1050,189 @@ spec:
                 additionalProperties:
                   type: string
                   maxLength: 4096
+              serviceAccountAnnotations:
+                description: Annotations for the pod's ServiceAccount, such as eks.amazonaws.com/role-arn. A change replaces
+                  the pod.
+                type: object
+                maxProperties: 32
+                x-kubernetes-validations:
+                - rule: self.all(k, !k.startsWith('agentworld.dev/'))
+                  message: 'annotations that start with agentworld.dev/ are reserved for the operator: use another prefix'
+                additionalProperties:
+                  type: string
+                  maxLength: 4096
+              volumes:
+                description: 'Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount
+                  tokens.'
+                type: array
+                maxItems: 16
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [name]
+                items:
+                  description: An additional volume. Exactly one of configMap, secret, emptyDir and projected must be set.
+                  type: object
+                  required: [name]
+                  properties:
+                    name:
+                      description: Name of the volume. In the pod, it has the prefix extra-.
+                      type: string
+                      maxLength: 57
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                        message: 'is not a volume name: use lower-case letters, digits and ''-'''
+                    configMap:
+                      description: ConfigMap whose entries become files.
+                      type: object
+                      required: [name]
+                      properties:
+                        items:
+                          description: Entries to mount. Defaults to all entries.
+                          type: array
+                          maxItems: 32
+                          x-kubernetes-list-type: atomic
+                          items:
+                            description: An entry to mount, and its file name.
+                            type: object
+                            required: [key, path]
+                            properties:
+                              key:
+                                description: Key of the entry.
+                                type: string
+                                maxLength: 253
+                              path:
+                                description: Path of the file, relative to the mount.
+                                type: string
+                                maxLength: 253
+                        defaultMode:
+                          description: Permission bits of the files.
+                          type: integer
+                          format: int32
+                          minimum: 0
+                          maximum: 511
+                        optional:
+                          description: Start the pod even if the object or an entry does not exist.
+                          type: boolean
+                        name:
+                          description: Name of the ConfigMap.
+                          type: string
+                          maxLength: 253
+                          minLength: 1
+                    secret:
+                      description: Secret whose entries become files.
+                      type: object
+                      required: [secretName]
+                      properties:
+                        items:
+                          description: Entries to mount. Defaults to all entries.
+                          type: array
+                          maxItems: 32
+                          x-kubernetes-list-type: atomic
+                          items:
+                            description: An entry to mount, and its file name.
+                            type: object
+                            required: [key, path]
+                            properties:
+                              key:
+                                description: Key of the entry.
+                                type: string
+                                maxLength: 253
+                              path:
+                                description: Path of the file, relative to the mount.
+                                type: string
+                                maxLength: 253
+                        defaultMode:
+                          description: Permission bits of the files.
+                          type: integer
+                          format: int32
+                          minimum: 0
+                          maximum: 511
+                        optional:
+                          description: Start the pod even if the object or an entry does not exist.
+                          type: boolean
+                        secretName:
+                          description: Name of the Secret.
+                          type: string
+                          maxLength: 253
+                          minLength: 1
+                    emptyDir:
+                      description: Temporary directory that is deleted with the pod.
+                      type: object
+                      properties:
+                        sizeLimit:
+                          description: Maximum size of the directory.
+                          type: string
+                          maxLength: 24
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                            message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
+                    projected:
+                      description: ServiceAccount tokens, for example for workload identity.
+                      type: object
+                      required: [sources]
+                      properties:
+                        sources:
+                          description: Tokens to mount.
+                          type: array
+                          maxItems: 4
+                          x-kubernetes-list-type: atomic
+                          items:
+                            description: A file of a projected volume.
+                            type: object
+                            required: [serviceAccountToken]
+                            properties:
+                              serviceAccountToken:
+                                description: Token of the pod's ServiceAccount, which the kubelet renews.
+                                type: object
+                                required: [audience, path]
+                                properties:
+                                  audience:
+                                    description: Intended audience of the token, such as sts.amazonaws.com.
+                                    type: string
+                                    maxLength: 253
+                                  path:
+                                    description: Path of the file, relative to the mount.
+                                    type: string
+                                    maxLength: 253
+                                  expirationSeconds:
+                                    description: Lifetime of a token. Defaults to 3600.
+                                    type: integer
+                                    format: int32
+                                    minimum: 600
+                                    maximum: 86400
+                  x-kubernetes-validations:
+                  - rule: '[has(self.configMap), has(self.secret), has(self.emptyDir), has(self.projected)].filter(x, x).size()
+                      == 1'
+                    message: a volume must set exactly one of configMap, secret, emptyDir and projected; other types are not
+                      allowed
+              volumeMounts:
+                description: Mounts of the additional volumes in the node's container.
+                type: array
+                maxItems: 16
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [mountPath]
+                items:
+                  description: A mount of an additional volume in the node's container.
+                  type: object
+                  required: [name, mountPath]
+                  properties:
+                    name:
+                      description: Name of an item of volumes.
+                      type: string
+                      maxLength: 57
+                    mountPath:
+                      description: Directory at which the volume is mounted. It must not overlap a directory that the operator
+                        mounts.
+                      type: string
+                      maxLength: 253
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^(/[.]?[-_a-zA-Z0-9][-._a-zA-Z0-9]*)+/?$')
+                        message: 'is not an absolute path: use a path without ''..'', such as /etc/company'
+                      - rule: '!self.matches(r''^/(data|tmp|etc/agentworld|(var/)?run/secrets/kubernetes[.]io)(/|$)|^/(etc|var|(var/)?run(/secrets)?)/?$'')'
+                        message: 'overlaps /data, /tmp, /etc/agentworld or /var/run/secrets/kubernetes.io, which the operator
+                          mounts: use another directory'
+                    readOnly:
+                      description: Mount the volume read-only.
+                      type: boolean
               storage:
                 description: Persistent volume that holds the validator's data.
                 type: object
@@ -1118,6 +1365,11 @@ spec:
                   is stopped.
                 type: boolean
                 default: false
+            x-kubernetes-validations:
+            - rule: '!has(self.volumeMounts) || self.volumeMounts.all(m, has(self.volumes) && self.volumes.exists(v, v.name
+                == m.name))'
+              message: 'each mount must name an item of volumes: add the volume, or remove the mount'
+              fieldPath: .volumeMounts
           status:
             description: Most recently observed state of the Validator. The operator derives it, and rebuilds it if it is
               lost.

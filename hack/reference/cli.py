@@ -53,6 +53,11 @@ ENVIRONMENT = {
         "Bucket credentials for `restore` and `fork --bucket`, if no Secret is given with `--file`. Temporary"
         " credentials (`AWS_SESSION_TOKEN`) are not supported."
     ),
+    "AWS_ROLE_ARN, AWS_WEB_IDENTITY_TOKEN_FILE, AWS_ROLE_SESSION_NAME": (
+        "Workload identity for the bucket. `restore` and `fork --bucket` use it if they find no access key."
+    ),
+    "AWS_ENDPOINT_URL_STS, AWS_STS_ENDPOINT": "Token service for workload identity. Defaults to AWS STS.",
+    "AWS_CA_BUNDLE": "PEM file with additional CA certificates for `restore` and `fork --bucket`.",
     "AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL": "Endpoint for `s3://` bucket URLs.",
     "AWS_REGION, AWS_DEFAULT_REGION": "Region for `s3://` bucket URLs, if `--region` is not given.",
 }

@@ -265,6 +265,10 @@ UNSCHEDULABLE = "Unschedulable"
 #: Action: Correct the World's spec, or change the quota or policy. The operator retries automatically.
 OBJECTS_REFUSED = "ObjectsRefused"
 
+#: The CA bundle is missing or invalid, or a pod template refers to a ConfigMap, Secret or entry that does not exist.
+#: Action: Create or correct the object that the message names.
+REFERENCE_UNUSABLE = "ReferenceUnusable"
+
 #: The world cannot tolerate the loss of the validators that you are removing.
 #: Action: Keep these validators, or follow the remedy in the message. See docs/operations/scaling.md.
 REMOVAL_REFUSED = "RemovalRefused"

@@ -9,6 +9,7 @@ from typing import Any
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
+from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE, IdentityGrant, parse_grants
 from agentworld_operator.plan.pods import USER_ID, Image
 from agentworld_operator.plan.services import API_SERVER_PORTS
 
@@ -31,6 +32,7 @@ class Settings:
     image: Image = DEFAULT_IMAGE
     api_server_ports: tuple[int, ...] = API_SERVER_PORTS
     node_readers: tuple[Mapping[str, Any], ...] = ()
+    identity_grants: tuple[IdentityGrant, ...] = ()
     log_level: str = "info"
     http_port: int = 8080
     workers: int = 4
@@ -69,6 +71,7 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
         ),
         api_server_ports=_parse_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
         node_readers=_parse_peers(environment, "NODE_READERS"),
+        identity_grants=parse_grants(environment.get(GRANTS_VARIABLE, "")),
         log_level=level,
         http_port=_parse_int(environment, "HTTP_PORT", Settings.http_port, minimum=0, maximum=65_535),
         workers=_parse_int(environment, "WORKERS", Settings.workers, minimum=1, maximum=64),

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import os
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 
 if TYPE_CHECKING:
-    from obstore.store import S3Credential, S3Store
+    from obstore.store import ClientConfig, S3Credential, S3CredentialProvider, S3Store
 
 ERROR_PATTERNS = (
     (
@@ -43,7 +45,11 @@ ERROR_PATTERNS = (
     ),
     (r"status code: 404", "does not exist", "create the bucket, or check the bucket setting"),
     (r"status code: ", "is currently unavailable", "check the logs of the object store"),
-    (r"InvalidCertificate", "has an untrusted TLS certificate", "add its CA to the trust store of the host or image"),
+    (
+        r"InvalidCertificate",
+        "has an untrusted TLS certificate",
+        "add its CA to spec.trust.caBundle, or for a command, to the file in AWS_CA_BUNDLE",
+    ),
     (
         r"HTTP error",
         "is unreachable",
@@ -155,28 +161,29 @@ def open_store(
     *,
     checksums: bool = False,
     field: str = "spec.storage.objectStore",
+    ca_bundle: str = "",
+    is_foreign_bundle: bool = False,
 ) -> Iterator[ObjectStore]:
     """Yield an ``ObjectStore`` for the objects of a world in the bucket that ``spec`` describes.
 
     Store errors inside the ``with`` block are raised as NotAvailable, with a cause and a remedy. ``field`` is the
     setting that such an error points the user to. ``checksums`` adds a SHA-256 checksum to each upload.
+
+    ``ca_bundle`` has PEM certificates to trust in addition to the system's. If it comes from a tenant
+    (``is_foreign_bundle``), it does not apply to the token service, which receives this process's own token.
     """
     # Imported lazily, because few worlds have a bucket.
     from obstore.store import S3Store
 
     with explained_errors(spec, checksums=checksums, field=field):
-        if not spec.secrets:
-            # Without credentials, the library would request the machine's identity from a cloud metadata service.
-            raise ValueError("no key")
-
-        def credential() -> S3Credential:
-            key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
-            # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
-            # them again, and pick up a rotated key.
-            expires_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
-            return {"access_key_id": key_id, "secret_access_key": key, "expires_at": expires_at}
-
-        credential()  # report a missing key before any request is sent
+        # Without a provider, the library would request the machine's identity from a cloud metadata service.
+        if spec.uses_workload_identity:
+            credential = _identity_provider(spec, "" if is_foreign_bundle else ca_bundle)
+        else:
+            credential = _secret_provider(spec, secrets)
+        options: ClientConfig = {"allow_http": True, "connect_timeout": "3s", "timeout": "2min"}
+        if ca_bundle:
+            options["root_certificate"] = ca_bundle
         store = S3Store(
             spec.bucket,
             prefix="/".join([*filter(None, spec.prefix.split("/")), world_id]),
@@ -186,10 +193,40 @@ def open_store(
             region=spec.signing_region,
             virtual_hosted_style_request=not spec.path_style,
             config={"checksum_algorithm": "SHA256"} if checksums else {},
-            client_options={"allow_http": True, "connect_timeout": "3s", "timeout": "2min"},
+            client_options=options,
             retry_config={"max_retries": 2, "retry_timeout": datetime.timedelta(seconds=20)},
         )
         yield ObjectStore(store)
+
+
+def _secret_provider(spec: ObjectStoreSpec, secrets: Secrets) -> S3CredentialProvider:
+    if not spec.secrets:
+        raise ValueError("no key")
+
+    def credential() -> S3Credential:
+        key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
+        # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
+        # them again, and pick up a rotated key.
+        expires_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
+        return {"access_key_id": key_id, "secret_access_key": key, "expires_at": expires_at}
+
+    credential()  # report a missing key before any request is sent
+    return credential
+
+
+def _identity_provider(spec: ObjectStoreSpec, ca_bundle: str) -> S3CredentialProvider:
+    identity = find_identity(os.environ, spec.signing_region, ca_bundle=ca_bundle)
+
+    async def credential() -> S3Credential:
+        key = await identity.current_key()
+        return {
+            "access_key_id": key.key_id,
+            "secret_access_key": key.secret,
+            "token": key.token,
+            "expires_at": key.expires_at,
+        }
+
+    return credential
 
 
 @contextlib.contextmanager
@@ -203,8 +240,15 @@ def explained_errors(
         yield
     except (BaseError, OSError, ValueError) as error:
         text = str(error)
+        # The library wraps an exception of the credential provider, and keeps only its type name and text.
+        identity_failure = re.search(f"{WorkloadIdentityError.__name__}: (.*); (.*)", f"{type(error).__name__}: {text}")
+        if identity_failure and "status code: " not in text:
+            cause = f"workload identity for the bucket {spec.bucket} failed: {identity_failure[1]}"
+            raise NotAvailable(cause, field=f"{field}.credentials", remedy=identity_failure[2]) from None
         cause, remedy = next((cause, remedy) for pattern, cause, remedy in ERROR_PATTERNS if re.search(pattern, text))
         codes = " ".join(dict.fromkeys(re.findall(r"(?<=status code: )\d+|(?<=<Code>)\w{1,64}", text)))
         cause = f"the bucket {spec.bucket} at {spec.url} {cause}" + (f" ({codes})" if codes else "")
+        if spec.uses_workload_identity:
+            remedy = remedy.replace("check secretRef", "check the role")
         error_type = ChecksumRequired if "Content-MD5" in text and not checksums else NotAvailable
         raise error_type(cause, field=field, remedy=remedy.replace("{region}", spec.signing_region)) from None

@@ -47,10 +47,11 @@ def _value_violations(check: Check, value: Any, path: str, marks: tuple[Any, ...
             if re.search(pattern, value) is None:
                 yield InvalidField(message, field=path)  # The value is omitted because it may contain credentials.
     if isinstance(check.nested, type):
+        violations = list(_spec_violations(check.nested, value, path))
+        yield from violations
         # The parser skips passthrough values, so the rules of their class have not been checked yet.
-        if check.parse is mapping and hasattr(check.nested, "RULES"):
+        if not violations and check.parse is mapping and hasattr(check.nested, "RULES"):
             yield from _passthrough_violations(check.nested, value, path)
-        yield from _spec_violations(check.nested, value, path)
     elif isinstance(check.nested, Check):
         entries = value.items() if isinstance(value, Mapping) else enumerate(value)
         for name, item in entries:

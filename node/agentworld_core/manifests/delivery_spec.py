@@ -40,6 +40,8 @@ class SecretName:
 class SecretEntry(SecretName):
     """A reference to one key of a Secret in the namespace of the World."""
 
+    KIND: ClassVar[str] = "Secret"
+
     key: Annotated[str, entry_name] = "token"  #: Key of the entry in the Secret that holds the value.
 
     @property

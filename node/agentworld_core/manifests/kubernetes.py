@@ -6,9 +6,10 @@ copied into pod specs unchanged.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
     Check,
     Rule,
@@ -17,6 +18,7 @@ from agentworld_core.manifests.fields import (
     items,
     labels,
     mapping,
+    matching,
     passthrough,
     section,
     text,
@@ -46,6 +48,10 @@ _variable_name = text(
     pattern="^[A-Za-z_][A-Za-z0-9_]*$",
     mismatch="is not a variable name: use letters, digits and '_', and do not start with a digit",
 )
+_SOURCES_REMEDY = "set either value, or one of configMapKeyRef, secretKeyRef and fieldRef in valueFrom"
+_source_name = matching(
+    "[a-z0-9]([-.a-z0-9]*[a-z0-9])?", "is not a Secret or ConfigMap name", "use lower-case letters, digits, '-' and '.'"
+)
 LabelKey = Annotated[str, text(316, minLength=1)]
 ShortStrings = Annotated[tuple[str, ...], items(text(63), 32)]
 LabelKeys = Annotated[tuple[str, ...], items(text(316), 16)]
@@ -62,11 +68,54 @@ class Resources:
 
 
 @dataclass(frozen=True, kw_only=True)
+class KeySelector:
+    """An entry of a ConfigMap or Secret."""
+
+    name: Annotated[str, _source_name]  #: Name of the object, in the namespace of this resource.
+    key: Annotated[str, text(253, minLength=1)]  #: Key of the entry.
+    optional: bool | None = None  #: Start the pod even if the object or the entry does not exist.
+
+
+@dataclass(frozen=True, kw_only=True)
+class PodFieldSelector:
+    """A field of the pod."""
+
+    field_path: Annotated[str, text(400, minLength=1)]  #: Path of the field, such as spec.nodeName.
+    api_version: Annotated[str, choice("v1")] = ""  #: API version of the path.
+
+
+@dataclass(frozen=True, kw_only=True)
+class EnvVarSource:
+    """The source of an environment variable's value."""
+
+    config_map_key_ref: KeySelector | None = None  #: Entry of a ConfigMap.
+    secret_key_ref: KeySelector | None = None  #: Entry of a Secret.
+    field_ref: PodFieldSelector | None = None  #: Field of the pod.
+
+
+@dataclass(frozen=True, kw_only=True)
 class EnvVar:
     """An environment variable of the container."""
 
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.valueFrom) || [has(self.value) && self.value != '', has(self.valueFrom.configMapKeyRef),"
+            " has(self.valueFrom.secretKeyRef), has(self.valueFrom.fieldRef)].filter(x, x).size() == 1",
+            f"a variable must have exactly one source: {_SOURCES_REMEDY}",
+        ),
+    )
+
     name: Annotated[str, _variable_name]  #: Name of the environment variable.
     value: Annotated[str, text(4096)] = ""  #: Value of the environment variable.
+    #: Source of the value. A change of the referenced entry starts a rolling update.
+    value_from: EnvVarSource | None = None
+
+    def __post_init__(self) -> None:
+        if self.value_from is None:
+            return
+        sources = [source for source in (self.value, *vars(self.value_from).values()) if source]
+        if len(sources) != 1:
+            raise InvalidField("must have exactly one source", remedy=_SOURCES_REMEDY)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -101,6 +101,7 @@ class ValidatorSpec(ValidatorTemplate):
     drain: bool = False
 
     def __post_init__(self) -> None:
+        super().__post_init__()
         if not {"validator", "executor", "storage"}.intersection(self.roles):
             raise InvalidField(
                 "must include validator, executor or storage",

@@ -23,6 +23,7 @@ from agentworld_core.manifests.fields import (
     text,
 )
 from agentworld_core.manifests.kubernetes import Affinity, EnvVar, Resources, SpreadConstraint, Toleration
+from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume
 
 _custom_labels = labels("agentworld.dev/", "app.kubernetes.io/")
 _custom_annotations = object_annotations("agentworld.dev/")
@@ -97,6 +98,15 @@ def _default_resources(cpu_limit: str) -> dict[str, Any]:
 class PodTemplate:
     """The resources, environment, scheduling and metadata of a node's pod."""
 
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.volumeMounts)"
+            " || self.volumeMounts.all(m, has(self.volumes) && self.volumes.exists(v, v.name == m.name))",
+            "each mount must name an item of volumes: add the volume, or remove the mount",
+            ".volumeMounts",
+        ),
+    )
+
     #: Resource requests and limits of the validator's container.
     resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
         default_factory=lambda: _default_resources("2")
@@ -120,6 +130,22 @@ class PodTemplate:
     pod_labels: Annotated[Mapping[str, str], _custom_labels] = dataclasses.field(default_factory=dict)
     #: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
     pod_annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(default_factory=dict)
+    #: Annotations for the pod's ServiceAccount, such as eks.amazonaws.com/role-arn. A change replaces the pod.
+    service_account_annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(
+        default_factory=dict
+    )
+    #: Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount tokens.
+    volumes: Annotated[tuple[ExtraVolume, ...], items(section(ExtraVolume), 16, unique_by=["name"])] = ()
+    #: Mounts of the additional volumes in the node's container.
+    volume_mounts: Annotated[tuple[ExtraMount, ...], items(section(ExtraMount), 16, unique_by=["mountPath"])] = ()
+
+    def __post_init__(self) -> None:
+        for mount in self.volume_mounts:
+            if not any(volume.name == mount.name for volume in self.volumes):
+                remedy = "add the volume, or remove the mount"
+                raise InvalidField(
+                    "must name an item of volumes", field="volumeMounts", value=mount.name, remedy=remedy
+                )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -39,6 +39,7 @@ from agentworld_core.manifests.fields import (
     unique_strings,
 )
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
+from agentworld_core.manifests.trust_spec import TrustSpec
 from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
@@ -296,6 +297,14 @@ def _check_endpoint_url(value: str) -> str:
 class ObjectStoreSpec:
     """The location of a bucket in an S3-compatible object store, and the Secret with its credentials."""
 
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.credentials) || self.credentials != 'WorkloadIdentity' || !has(self.secretRef)",
+            "secretRef cannot be combined with credentials: WorkloadIdentity; remove one of them",
+            ".secretRef",
+        ),
+    )
+
     #: Name of the bucket.
     bucket: Annotated[
         str,
@@ -325,8 +334,27 @@ class ObjectStoreSpec:
     #: Use path-style addressing, which puts the bucket name into the URL's path instead of its host name.
     path_style: bool = True
     #: Secret with the credentials for the bucket, under the keys accessKeyId and secretAccessKey. Nothing is stored
-    #: without it, because nodes never use the cloud identity of their machine.
+    #: without it, unless credentials is WorkloadIdentity. Nodes never use the cloud identity of their machine.
     secret_ref: SecretName | None = None
+    #: Source of the credentials. Secret, the default, uses secretRef. WorkloadIdentity exchanges the token in the file
+    #: AWS_WEB_IDENTITY_TOKEN_FILE for temporary credentials of the role AWS_ROLE_ARN. EKS sets both variables if the
+    #: validators' serviceAccountAnnotations name a role.
+    credentials: Annotated[str, choice("Secret", "WorkloadIdentity"), NoServerDefault()] = "Secret"
+
+    def __post_init__(self) -> None:
+        if self.uses_workload_identity and self.secret_ref is not None:
+            message = "cannot be combined with credentials: WorkloadIdentity"
+            raise InvalidField(message, field="secretRef", remedy="remove one of them")
+
+    @property
+    def uses_workload_identity(self) -> bool:
+        """Whether the credentials come from a token service instead of a Secret."""
+        return self.credentials == "WorkloadIdentity"
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether a source of credentials is configured."""
+        return self.uses_workload_identity or self.secret_ref is not None
 
     @property
     def signing_region(self) -> str:
@@ -389,8 +417,9 @@ class StorageSpec:
     RULES: ClassVar = (
         Rule(
             "!has(self.pruneToBucket) || !self.pruneToBucket"
-            " || (has(self.objectStore) && has(self.objectStore.secretRef))",
-            "pruneToBucket requires objectStore with a secretRef",
+            " || (has(self.objectStore) && (has(self.objectStore.secretRef)"
+            " || (has(self.objectStore.credentials) && self.objectStore.credentials == 'WorkloadIdentity')))",
+            "pruneToBucket requires objectStore with a secretRef or workload identity",
             ".pruneToBucket",
         ),
     )
@@ -413,13 +442,15 @@ class StorageSpec:
     #: Let nodes with the role storage delete the blocks that are older than their retained snapshots, after reading
     #: them back from objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds
     #: their only copy. Receipts of pruned actions can no longer be looked up by id. If you disable this again, the
-    #: nodes download all blocks. Requires objectStore with a secretRef.
+    #: nodes download all blocks. Requires objectStore with a secretRef or workload identity.
     prune_to_bucket: Annotated[bool, NoServerDefault()] = False
 
     def __post_init__(self) -> None:
-        if self.prune_to_bucket and not (self.object_store and self.object_store.secret_ref):
+        if self.prune_to_bucket and not (self.object_store and self.object_store.has_credentials):
             remedy = "set objectStore.bucket and objectStore.secretRef, or remove pruneToBucket"
-            raise InvalidField("requires objectStore with a secretRef", field="pruneToBucket", remedy=remedy)
+            raise InvalidField(
+                "requires objectStore with a secretRef or workload identity", field="pruneToBucket", remedy=remedy
+            )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -710,6 +741,8 @@ class WorldSpec:
     gateway: GatewaySpec = GatewaySpec()  #: Gateways, the non-voting nodes that serve the HTTP API to agents and tools.
     #: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
     observers: ObserversSpec = ObserversSpec()
+    #: Private certificate authorities (CAs) for connections to the bucket and to alert sinks, and for restores.
+    trust: TrustSpec = dataclasses.field(default_factory=TrustSpec)
     network: NetworkSpec = NetworkSpec()  #: Peer-to-peer network between the nodes.
     logging: Annotated[LoggingSpec, NoServerDefault()] = LoggingSpec()  #: Logging settings of the nodes.
     #: Revocation reconciliation, which compares the validators' lists of revoked keys, and the delivery of all alerts.
@@ -743,3 +776,8 @@ class WorldSpec:
         """The Secret entries that nodes need for the alert sinks and the object store."""
         store = self.storage.object_store
         return (*self.revocation.delivery.secrets, *(store.secrets if store else ()))
+
+    @property
+    def node_entries(self) -> tuple[SecretEntry, ...]:
+        """All entries of a node's secrets directory: ``secrets`` and the CA bundle."""
+        return (*self.secrets, self.trust.entry) if self.trust.entry else self.secrets

@@ -12,7 +12,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -104,6 +104,8 @@ class Topology:
     warnings: tuple[str, ...]
     overridden_fields: tuple[str, ...] = ()
     """The fields that a user has edited on implied Validators, and that the World's template overrides."""
+    input_revisions: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """A digest of each ConfigMap or Secret entry that a pod template refers to. Only the operator sets it."""
 
     @property
     def party(self) -> str:

@@ -22,12 +22,14 @@ from typing import Any
 import aiohttp
 
 from agentworld_client.errors import retry_after_header_ms, unreachable
+from agentworld_client.util.ca_bundle import create_tls_context, read_ca_bundle
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, SecretEntry, SinkSpec, WebSink
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD
 from agentworld_core.planning.node_config import LeaseConfig
 
 log = logging.getLogger(__name__)
@@ -144,7 +146,7 @@ async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Ale
         now = unix_ms()
         digest = hmac.new(_read_secret(web.secret_ref, secrets), b"%d." % now + body, "sha256").hexdigest()
         headers[SIGNATURE_HEADER] = f"t={now},v1={digest}"
-    await _post(web.url, body, headers, timeout_ms)
+    await _post(web.url, body, headers, timeout_ms, secrets=secrets)
 
 
 async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
@@ -170,7 +172,9 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
     }
     token = _read_secret(web.secret_ref, secrets).decode(errors="replace") if web.secret_ref else ""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
-    await _post(f"{web.url.rstrip('/')}/api/v2/alerts", json.dumps([document]).encode(), headers, timeout_ms)
+    await _post(
+        f"{web.url.rstrip('/')}/api/v2/alerts", json.dumps([document]).encode(), headers, timeout_ms, secrets=secrets
+    )
 
 
 def _read_secret(secret: SecretEntry, secrets: Path) -> bytes:
@@ -187,12 +191,13 @@ def _format_time(milliseconds: int) -> str:
     return datetime.datetime.fromtimestamp(milliseconds / 1000, datetime.UTC).isoformat(timespec="milliseconds")
 
 
-async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int) -> None:
+async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int, *, secrets: Path) -> None:
     """POST a JSON body, and raise SinkFailed unless the response has a 2xx status and is not an HTML page."""
     server, proxy = _host_and_port(url), await _proxy_for(url)
     target = server if proxy is None else f"{server} via the proxy {_host_and_port(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
     try:
+        ca_bundle = read_ca_bundle(secrets)
         async with (
             aiohttp.ClientSession(timeout=timeout) as session,
             session.post(
@@ -201,9 +206,15 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
                 headers={"Content-Type": "application/json", **headers},
                 allow_redirects=False,
                 proxy=proxy,
+                ssl=create_tls_context(ca_bundle) if ca_bundle else True,
             ) as response,
         ):
             response_body = await response.content.read(MAX_RESPONSE_BYTES)
+    except NotAvailable as error:
+        raise SinkFailed(str(error)) from error
+    except aiohttp.ClientConnectorCertificateError as error:
+        remedy = f"check its host name and expiry, and add a private CA to {CA_BUNDLE_FIELD}"
+        raise SinkFailed(f"the TLS certificate of {target} is not trusted; {remedy}") from error
     except aiohttp.ClientHttpProxyError as error:
         raise SinkFailed(f"no response from {target}: the proxy returned HTTP {error.status}") from error
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:

@@ -58,7 +58,7 @@ class PrunedHistory:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._pending = 0
         # Reusing the source keeps its connections open and its last page of the block index in memory.
-        self._source: tuple[ObjectStoreSpec, BucketSource] | None = None
+        self._source: tuple[tuple[ObjectStoreSpec, str], BucketSource] | None = None
         # Heights by blob id, for the blocks served last. A client can ask for any hash, so a missing blob counts as
         # damage only if we know that a block refers to it.
         self._expected_blobs: BoundedDict[str, int] = BoundedDict(max_size=MAX_EXPECTED_BLOBS)
@@ -204,9 +204,10 @@ class PrunedHistory:
             self._pending -= 1
 
     def _source_for(self, spec: ObjectStoreSpec) -> BucketSource:
-        if self._source is None or self._source[0] != spec:
-            with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id) as store:
-                self._source = spec, BucketSource(store, self.ledger.genesis_hash)
+        ca_bundle = self.bucket.ca_bundle
+        if self._source is None or self._source[0] != (spec, ca_bundle):
+            with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, ca_bundle=ca_bundle) as store:
+                self._source = (spec, ca_bundle), BucketSource(store, self.ledger.genesis_hash)
         return self._source[1]
 
     def _record_outage(self, cause: str) -> BucketUnavailable:

@@ -147,7 +147,13 @@ class Pruner:
         """
         spec = self.pruned.required_spec()
         checksums = spec == self.bucket.checksum_required_spec
-        with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
+        with open_store(
+            spec,
+            self.bucket.secrets,
+            self.ledger.genesis.world_id,
+            checksums=checksums,
+            ca_bundle=self.bucket.ca_bundle,
+        ) as store:
             while True:
                 try:
                     async with asyncio.timeout(CHECK_TIMEOUT_SECONDS):

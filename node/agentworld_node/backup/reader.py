@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from agentworld_client.bucket.object_store import Secrets, open_store, secrets_from_directory
 from agentworld_client.bucket.source import BucketSource
+from agentworld_client.util.ca_bundle import read_ca_bundle
 from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound
@@ -58,6 +59,11 @@ class BucketReader:
         return secrets_from_directory(Path(self.settings.content.secrets_folder))
 
     @property
+    def ca_bundle(self) -> str:
+        """The current certificates of ``spec.trust.caBundle``, or an empty string."""
+        return read_ca_bundle(Path(self.settings.content.secrets_folder))
+
+    @property
     def is_suspended(self) -> bool:
         """Whether reads are suspended because the bucket has failed recently."""
         return bool(self.problem) and asyncio.get_running_loop().time() < self._retry_at
@@ -90,7 +96,9 @@ class BucketReader:
         if spec is None or self.is_suspended:
             return None
         try:
-            with open_store(spec, self.secrets, self.ledger.genesis.world_id, field=self.field) as store:
+            with open_store(
+                spec, self.secrets, self.ledger.genesis.world_id, field=self.field, ca_bundle=self.ca_bundle
+            ) as store:
                 result = await operation(
                     BucketSource(store, self.ledger.genesis_hash, up_to=self.configured_source().height)
                 )

@@ -199,19 +199,21 @@ class BucketUploader(BucketReader):
     @contextlib.contextmanager
     def _open_index(self, spec: ObjectStoreSpec) -> Iterator[BucketIndex]:
         checksums = spec == self.checksum_required_spec
-        with open_store(spec, self.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
+        with open_store(
+            spec, self.secrets, self.ledger.genesis.world_id, checksums=checksums, ca_bundle=self.ca_bundle
+        ) as store:
             yield BucketIndex(ledger=self.ledger, store=store, settings=self.settings)
 
     async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
-        """Keep uploading new blocks to the bucket ``spec``, until the World manifest configures another bucket.
+        """Keep uploading new blocks to the bucket ``spec``, until the World configures another bucket or CA bundle.
 
         In between, this periodically compares all local blobs with the bucket, and uploads the missing ones. If the
         ledger has no blocks yet, it only checks that the bucket is reachable, and returns.
         """
-        next_scan_at, scan = time.monotonic(), None
+        next_scan_at, scan, ca_bundle = time.monotonic(), None, self.ca_bundle
         with self._open_index(spec) as index:
             await index.store.folders()  # report an unusable bucket even if there is nothing to upload yet
-            while self.spec() == spec and self.ledger.height > 0:
+            while self.spec() == spec and self.ca_bundle == ca_bundle and self.ledger.height > 0:
                 if scan is None and time.monotonic() >= next_scan_at:
                     await index.load()
                     scan = self._scan_missing_blobs(index.store)

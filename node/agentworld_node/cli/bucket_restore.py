@@ -18,17 +18,20 @@ from rich.text import Text
 from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import BucketSource, find_genesis
+from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
+from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.text_input import decode_text
 from agentworld_node.cli.output import errors
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
-from agentworld_node.supervisor.manifests import documents_in, secret_entries
+from agentworld_node.supervisor.manifests import ca_bundle_in, documents_in, secret_entries
 from agentworld_node.supervisor.restore import RestorePlan, build_restore_manifests, plan_restore, restore_world
 from agentworld_node.util.input_files import read_file
 
@@ -52,7 +55,8 @@ class RestoreJob:
 
         Secrets that the user gave replace generated Secrets of the same name.
         """
-        if self.store_spec.secret_ref is None:
+        own_store = self.plan.world.spec.storage.object_store
+        if not (self.store_spec.has_credentials or (own_store and own_store.uses_workload_identity)):
             raise InvalidField(
                 "no bucket credentials were provided for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY
             )
@@ -73,6 +77,7 @@ class RestoreJob:
         user_secret_names = [(document.get("metadata") or {}).get("name") for document in user_secrets]
         return [
             *user_secrets,
+            *(item for _, item in self.documents if isinstance(item, dict) and ca_bundle_in(item, self.plan.world)),
             *(
                 item
                 for item in generated
@@ -83,9 +88,10 @@ class RestoreJob:
     async def into(self, world_dir: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
         """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
         store_spec = self.plan.world.spec.storage.object_store
-        bucket_secrets = {
-            entry.file_name: self.credentials[entry.key] for entry in (store_spec.secrets if store_spec else ())
-        }
+        entries = store_spec.secrets if store_spec and self.credentials else ()
+        bucket_secrets = {entry.file_name: self.credentials[entry.key] for entry in entries}
+        if self.plan.world.spec.trust.entry and CA_BUNDLE_FILE not in self.plan.manifest_set.secrets:
+            _warn(f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest")
         with progress_bar("restoring") as advance:
             report = await restore_world(
                 self.source,
@@ -147,7 +153,14 @@ async def open_bucket(
     """
     store, world_id = _parse_bucket_url(bucket, region) if bucket else _bucket_from_manifests(documents)
     secret_name, credentials = _find_credentials(documents)
-    with open_store(store, lambda entry: credentials[entry.key], world_id) as objects:
+    # The command uses the credentials of its user, which may be of another kind than those of the nodes.
+    if credentials:
+        store = dataclasses.replace(store, credentials="Secret", secret_ref=SecretName(name="bucket"))
+    else:
+        store = dataclasses.replace(store, credentials="WorkloadIdentity", secret_ref=None)
+    with open_store(
+        store, lambda entry: credentials[entry.key], world_id, ca_bundle=_find_ca_bundle(documents)
+    ) as objects:
         genesis_id = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
             _warn(
@@ -200,21 +213,35 @@ def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
 
 def _bucket_from_manifests(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
     """Return the object store settings and world ID of the World in ``documents``, or raise InvalidField."""
-    for _, document in documents:
-        if isinstance(document, dict) and document.get("kind") == "World":
-            world = parse_manifest(document)
-            if isinstance(world, World) and world.spec.storage.object_store is not None:
-                return world.spec.storage.object_store, world.spec.world_id
+    for world in _worlds_in(documents):
+        if world.spec.storage.object_store is not None:
+            return world.spec.storage.object_store, world.spec.world_id
     remedy = "specify the bucket URL, or use -f to pass a World manifest that sets spec.storage.objectStore"
     raise InvalidField("is required", field="BUCKET", remedy=remedy)
+
+
+def _worlds_in(documents: Sequence[tuple[str, object]]) -> list[World]:
+    manifests = [item for _, item in documents if isinstance(item, dict) and item.get("kind") == "World"]
+    return [world for world in map(parse_manifest, manifests) if isinstance(world, World)]
+
+
+def _find_ca_bundle(documents: Sequence[tuple[str, object]]) -> str:
+    """Return the certificates of the World's CA bundle in ``documents``, and of the file in AWS_CA_BUNDLE."""
+    worlds = [world for world in _worlds_in(documents) if world.spec.trust.entry]
+    bundle = "".join(ca_bundle_in(document, world) for world in worlds for _, document in documents)
+    if path := os.environ.get("AWS_CA_BUNDLE"):
+        bundle += parse_ca_bundle(read_file(Path(path), field="AWS_CA_BUNDLE"), "AWS_CA_BUNDLE")
+    if worlds and not bundle:
+        _warn(f"only the system's CAs are trusted. Use -f to pass the ConfigMap of {CA_BUNDLE_FIELD}")
+    return bundle
 
 
 def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
     """Return the name and entries of the first Secret in ``documents`` that contains bucket credentials.
 
     Without such a Secret, return an empty name and the values of the standard AWS environment variables. Temporary
-    credentials (with a session token) are not accepted, because the restored world keeps using them. Raises
-    InvalidField if there are no credentials.
+    credentials (with a session token) are not accepted, because the restored world keeps using them. The entries are
+    empty if the environment has only a workload identity. Raises InvalidField if there are no credentials.
     """
     for _, document in documents:
         entries = secret_entries(document)
@@ -223,8 +250,11 @@ def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dic
     from_environment = {key: os.environ.get(name, "").encode() for key, name in _CREDENTIAL_VARIABLES.items()}
     if all(from_environment.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
         return "", from_environment
+    if os.environ.get(ROLE_VARIABLE) or os.environ.get(FILE_VARIABLE):
+        return "", {}
     raise InvalidField(
         "no bucket credentials were found (temporary credentials with AWS_SESSION_TOKEN are not supported)",
         field="--file",
-        remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}",
+        remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}, or for workload"
+        f" identity {ROLE_VARIABLE} and {FILE_VARIABLE}",
     )

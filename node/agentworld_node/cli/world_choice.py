@@ -147,7 +147,7 @@ def store_secrets(choice: WorldChoice) -> list[str]:
     """Store the Secrets that the selected World refers to, and return a notice for each one that is missing."""
     world_files, reading = WorldDir(choice.folder), choice.reading
     worlds = [item.resource for item in reading.manifests if isinstance(item.resource, World)]
-    return [line for world in worlds for line in world_files.save_secrets(reading.secrets, world.spec.secrets)]
+    return [line for world in worlds for line in world_files.save_secrets(reading.secrets, world.spec.node_entries)]
 
 
 def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:

@@ -14,11 +14,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
+from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
@@ -149,6 +151,18 @@ def secret_entries(document: object) -> dict[str, bytes]:
     return _entries(document, text_field="stringData", base64_field="data")
 
 
+def ca_bundle_in(document: object, world: World) -> str:
+    """Return a World's CA bundle if ``document`` is its ConfigMap, or else an empty string.
+
+    Raise InvalidField if the ConfigMap has no valid bundle.
+    """
+    entry = world.spec.trust.entry
+    if entry is None or not isinstance(document, dict) or _name_of(document) != f"ConfigMap {entry.name}":
+        return ""
+    entries = _entries(document, text_field="data", base64_field="binaryData")
+    return parse_ca_bundle(entries.get(entry.key, b""), f"{CA_BUNDLE_FIELD} (entry {entry.key})")
+
+
 def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> ManifestSet:
     """Parse (source file, document) pairs into manifests, and collect the ConfigMaps and Secrets that a World needs.
 
@@ -189,7 +203,7 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
 def _extract_secrets(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[dict[str, bytes], list[tuple[str, Any]]]:
-    """Extract the Secret entries that the Worlds need from ``foreign``, the objects of other Kubernetes APIs.
+    """Extract the Worlds' Secret entries and CA bundle from ``foreign``, the objects of other Kubernetes APIs.
 
     Return the entries, keyed by the name of the file from which nodes read each, and the remaining objects. Errors are
     appended to ``complaints``.
@@ -200,12 +214,16 @@ def _extract_secrets(
         referenced = [item for item in needed if _name_of(document) == f"Secret {item.name}"]
         try:
             entries = _entries(document, text_field="stringData", base64_field="data") if referenced else {}
+            bundles = [bundle for world in worlds if (bundle := ca_bundle_in(document, world))]
         except InvalidField as error:
             error.value = None  # never show a secret value in an error message
             complaints.append(Complaint(source, _name_of(document), error))
             continue
         contents.update({item.file_name: entries[item.key] for item in referenced if item.key in entries})
-        if not referenced:
+        if bundles:
+            contents[CA_BUNDLE_FILE] = bundles[0].encode()
+        is_only_bundle = bundles and len(_entries(document, text_field="data", base64_field="binaryData")) == 1
+        if not (referenced or is_only_bundle):
             others.append((source, document))
     return contents, others
 

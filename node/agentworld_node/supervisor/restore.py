@@ -184,7 +184,7 @@ async def restore_world(
             SignedDocuments(revocations={item.key_id: item for item in restore_plan.restore_point.revocations})
         )
         world_dir.save_reached(restore_plan.restore_point.height)
-        world_dir.save_secrets(secrets, restore_plan.world.spec.secrets)
+        world_dir.save_secrets(secrets, restore_plan.world.spec.node_entries)
         world_dir.save_manifests([_without_restore_spec(item.manifest) for item in restore_plan.manifest_set.manifests])
         if missing_voters(restore_plan.restore_point.directory, held_key_ids):
             latest_directory = await last_directory(source, restore_plan.restore_point)

@@ -553,8 +553,8 @@ class WorldDir:
     def missing_secrets(self, secrets: Iterable[SecretEntry]) -> list[str]:
         """Return a message for each of these entries of Secrets that is not stored in the world directory."""
         return [
-            f"the World refers to the entry {item.key} of Secret {item.name}, which is missing; apply the Secret's"
-            " manifest together with the World's"
+            f"the World refers to the entry {item.key} of {item.KIND} {item.name}, which is missing; apply the"
+            f" {item.KIND}'s manifest together with the World's"
             for item in dict.fromkeys(secrets)
             if not (self.secrets_folder / item.file_name).exists()
         ]

@@ -15,7 +15,13 @@ from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.plan.pod_state import PULL_FAILURES
-from agentworld_operator.plan.pods import NO_DATA_ANNOTATIONS, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, image_of
+from agentworld_operator.plan.pods import (
+    EXTRA_VOLUME_PREFIX,
+    NO_DATA_ANNOTATIONS,
+    NO_MESH_ANNOTATIONS,
+    NO_MESH_LABELS,
+    image_of,
+)
 from agentworld_operator.resources.objects import TEMPLATE_HASH, Object, annotation, metadata, name_of
 
 COMPONENT = "canary"
@@ -66,6 +72,10 @@ def canary_pod(
     resources = container["resources"]
     if not full_resources:
         resources = _additional_resources(running_container.get("resources") or {}, resources)
+    # Mount the template's volumes, so that a missing ConfigMap or Secret stops the canary instead of the validator.
+    mounts = [mount for mount in container["volumeMounts"] if mount["name"].startswith(EXTRA_VOLUME_PREFIX)]
+    volumes = [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume]
+    volumes += [volume for volume in spec["volumes"] if volume["name"].startswith(EXTRA_VOLUME_PREFIX)]
     overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
@@ -77,9 +87,10 @@ def canary_pod(
                 "args": ["version"],
                 "env": environment,
                 "resources": resources,
+                **({"volumeMounts": mounts} if mounts else {}),
             }
         ],
-        "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
+        "volumes": volumes,
         # With pod anti-affinity, the running pod would repel the canary, although it will not repel its successor.
         "affinity": {key: value for key, value in spec.get("affinity", {}).items() if key != "podAntiAffinity"},
     }

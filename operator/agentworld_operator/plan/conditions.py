@@ -107,6 +107,8 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
             reasons.FOREIGN_OBJECT,
             f"{summary}. The operator does not modify these objects. Rename them, or give the World another name",
         )
+    if facts.unusable_references:
+        yield reasons.REFERENCE_UNUSABLE, "; ".join(facts.unusable_references[:5])
     for pods in (facts.cluster.validators, facts.cluster.gateways, facts.cluster.observers):
         # Report one example for each reason, because pods from the same template usually fail in the same way.
         yield from {pod.reason: pod.message for pod in reversed([*pods.values()]) if pod.reason}.items()

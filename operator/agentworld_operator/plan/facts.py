@@ -57,6 +57,8 @@ class WorldFacts(ObservedWorld):
     """The verified proofs that a validator voted twice, by content id."""
     bucket_height: int | None
     """The last block in the bucket if the operator has read it, which it does only while no validator runs."""
+    unusable_references: tuple[str, ...] = ()
+    """A message for an unusable CA bundle, and for each missing ConfigMap or Secret of a pod template."""
     transfer_wait: str
     """The reason why a requested transfer of the sequencer's Lease has not finished, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]

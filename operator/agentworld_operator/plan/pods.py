@@ -6,17 +6,19 @@ keep no persistent data and run in Deployments. All pods meet the restricted Pod
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
+from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, follower_spec
 from agentworld_operator.plan import files
+from agentworld_operator.plan.pod_inputs import variable_revisions
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     NODE_ID,
@@ -37,6 +39,9 @@ DEAD_MACHINE_SECONDS = 5
 """How long a follower stays on an unreachable machine after Kubernetes has noticed the failure, which takes 50 s."""
 
 USER_ID = 10001
+
+EXTRA_VOLUME_PREFIX = "extra-"
+"""The prefix of a template's volumes. It keeps a template from replacing or mounting one of the operator's volumes."""
 
 NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
 NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
@@ -87,6 +92,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         _secret_volume("sinks", objects.sinks_secret(world.name), optional=True),
         _TOKEN_VOLUME,
         {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+        *_with_prefix(template.volumes),
     ]
     mounts = [
         *_common_mounts(),
@@ -143,12 +149,20 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             {"name": "data", "emptyDir": {}},
             *_config_volumes(world.name, file),
             {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+            *_with_prefix(template.volumes),
         ],
         **_common_pod_spec(topology, template, kind, image),
     }
+    if needs_service_account(template):
+        # Own the deprecated alias too. Otherwise the API server would restore a removed name from it.
+        pod_spec["serviceAccountName"] = pod_spec["serviceAccount"] = files.follower_id(topology, kind)
     meta = metadata(world.metadata, name, component=kind)
     config = "".join(files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1])
     restarted = {key: value for key, value in world.metadata.annotations.items() if key == RESTARTED_AT}
+    # A pod reads these inputs only when it starts, and they are not part of its spec.
+    inputs = [*variable_revisions(topology, template), *sorted(template.service_account_annotations.items())]
+    if inputs:
+        restarted["agentworld.dev/inputs-hash"] = digest_of(inputs)
     pod_template = {
         "metadata": {
             "labels": {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"]},
@@ -177,6 +191,11 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             "template": pod_template,
         },
     }
+
+
+def needs_service_account(template: PodTemplate) -> bool:
+    """Return whether followers need their own ServiceAccount. They must not get a token of the namespace's default."""
+    return bool(template.service_account_annotations) or any(volume.projected for volume in template.volumes)
 
 
 def genesis_pod(topology: Topology, image: Image) -> Object:
@@ -236,6 +255,7 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
             as_manifest(template, PodTemplate),
             config,
             *restarts,
+            *variable_revisions(topology, template),
         ]
     )
 
@@ -261,8 +281,12 @@ def _node_container(
         "startupProbe": _probe("/livez", period=2, failures=150),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=3, failures=3),
-        "volumeMounts": mounts,
+        "volumeMounts": [*mounts, *_with_prefix(template.volume_mounts)],
     }
+
+
+def _with_prefix(items: Iterable[ExtraVolume | ExtraMount]) -> list[dict[str, Any]]:
+    return [{**as_manifest(item), "name": EXTRA_VOLUME_PREFIX + item.name} for item in items]
 
 
 def _container(topology: Topology, image: Image, template: PodTemplate, name: str, args: list[str]) -> dict[str, Any]:

@@ -24,6 +24,7 @@ _BLOCKING_REASONS = (
     reasons.FOREIGN_OBJECT,
     reasons.AGENT_KEYS_MISSING,
     reasons.OBJECTS_REFUSED,
+    reasons.REFERENCE_UNUSABLE,
     reasons.IMAGE_PULL_FAILED,
     reasons.NODE_CRASHING,
     reasons.VOLUME_STUCK,

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeGuard
 
+from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.world_spec import ObserverServiceSpec, ServiceSpec
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.messages import Directory
@@ -19,7 +20,8 @@ from agentworld_core.planning.topology import (
     follower_spec,
     tolerated_faults,
 )
-from agentworld_operator.plan.files import HTTP_PORT
+from agentworld_operator.plan.files import HTTP_PORT, follower_id
+from agentworld_operator.plan.pods import needs_service_account
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata, selector
 
@@ -331,12 +333,7 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
     events = [{"apiGroups": [""], "resources": ["events"], "verbs": ["create"]}] if _has_event_sink(topology) else []
     names = _lease_names(topology, node)
     access_objects: list[Object] = [
-        {
-            "apiVersion": "v1",
-            "kind": "ServiceAccount",
-            "metadata": meta(),
-            "automountServiceAccountToken": False,
-        },
+        _service_account(meta(), topology.validator(node.name).spec),
         {
             "apiVersion": f"{_RBAC}/v1",
             "kind": "Role",
@@ -360,6 +357,29 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
         },
     ]
     return access_objects if names else access_objects[:1]
+
+
+def follower_accounts(topology: Topology, deployments: Iterable[Object]) -> list[Object]:
+    """Build the ServiceAccounts of the gateways and observers that need one. They have no permissions.
+
+    An account stays while one of the existing ``deployments`` uses it, because its new template may be postponed.
+    """
+    in_use = [deployment["spec"]["template"]["spec"].get("serviceAccountName") for deployment in deployments]
+    accounts = []
+    for kind in follower_kinds(topology):
+        name, template = follower_id(topology, kind), follower_spec(topology.world, kind).template
+        if needs_service_account(template) or name in in_use:
+            accounts.append(_service_account(metadata(topology.world.metadata, name, component=kind), template))
+    return accounts
+
+
+def _service_account(meta: Mapping[str, Any], template: PodTemplate) -> Object:
+    return {
+        "apiVersion": "v1",
+        "kind": "ServiceAccount",
+        "metadata": {**meta, "annotations": {**template.service_account_annotations, **meta["annotations"]}},
+        "automountServiceAccountToken": False,
+    }
 
 
 def _has_event_sink(topology: Topology) -> bool:

@@ -11,10 +11,14 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
+from agentworld_client.bucket.workload_identity import ENDPOINT_VARIABLES
+from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CaBundleEntry
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata
@@ -39,14 +43,17 @@ class Sinks:
     secret: Object | None = None
     missing: tuple[str, ...] = ()
     egress: tuple[Rule, ...] = ()
+    bundle_problems: tuple[str, ...] = ()
+    """The reason why ``spec.trust.caBundle`` cannot be used, if any."""
 
 
 def referenced_objects(world: World, restored: RestoreSpec | None = None) -> list[Reference]:
-    """Return the Secrets that a World's sinks and object stores refer to, and the Services that their URLs may name."""
+    """Return the Secrets and CA bundle of a World's sinks and buckets, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
     secrets = [("Secret", namespace, reference.name) for reference in _secret_entries(world, restored)]
     services = [_service_of(_host_and_port(url)[0], namespace) for url in _urls(world, restored)]
-    return list(dict.fromkeys([*secrets, *(reference for reference in services if reference is not None)]))
+    bundles = [("ConfigMap", namespace, world.spec.trust.entry.name)] if world.spec.trust.entry else []
+    return list(dict.fromkeys([*secrets, *bundles, *(reference for reference in services if reference is not None)]))
 
 
 def plan_sinks(
@@ -67,6 +74,13 @@ def plan_sinks(
         elif entry in spec.secrets:
             problem = f"Secret {entry.name} does not exist" if secret is None else f"Secret {entry.name} is incomplete"
             missing.append(f"{problem}: an alert sink needs its entry {entry.key}")
+    bundle_problems = []
+    if bundle_entry := world.spec.trust.entry:
+        try:
+            bundle = ca_bundle_of(bundle_entry, referenced.get(("ConfigMap", namespace, bundle_entry.name)))
+            data[bundle_entry.file_name] = objects.to_base64(bundle.encode())
+        except InvalidField as error:
+            bundle_problems.append(str(error))
     for url in _urls(world, restored):
         host, port = _host_and_port(url)
         rule = _egress_rule(host, port, _service_of(host, namespace), referenced)
@@ -74,7 +88,22 @@ def plan_sinks(
             egress.append(rule)
     meta = metadata(world.metadata, objects.sinks_secret(world.name), component="sinks")
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "type": "Opaque", "data": data}
-    return Sinks(secret=secret if data else None, missing=tuple(missing), egress=tuple(egress))
+    return Sinks(
+        secret=secret if data else None,
+        missing=tuple(missing),
+        egress=tuple(egress),
+        bundle_problems=tuple(bundle_problems),
+    )
+
+
+def ca_bundle_of(entry: CaBundleEntry, config_map: Object | None) -> str:
+    """Return the certificates in an entry of a ConfigMap. Raise InvalidField if it is missing or invalid."""
+    if config_map is None:
+        remedy = f"create it with the CA certificates in the entry {entry.key}"
+        raise InvalidField(f"ConfigMap {entry.name} does not exist", field=CA_BUNDLE_FIELD, remedy=remedy)
+    text = (config_map.get("data") or {}).get(entry.key, "")
+    data = text.encode() or objects.data_of(config_map, "binaryData").get(entry.key, b"")
+    return parse_ca_bundle(data, f"{CA_BUNDLE_FIELD} (entry {entry.key} of ConfigMap {entry.name})")
 
 
 def _secret_entries(world: World, restored: RestoreSpec | None) -> tuple[SecretEntry, ...]:
@@ -84,7 +113,12 @@ def _secret_entries(world: World, restored: RestoreSpec | None) -> tuple[SecretE
 
 def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
     stores = [world.spec.storage.object_store, restored.from_ if restored else None]
-    return [*(web.url for web in world.spec.revocation.delivery.web_sinks), *(store.url for store in stores if store)]
+    urls = [*(web.url for web in world.spec.revocation.delivery.web_sinks), *(store.url for store in stores if store)]
+    if any(store and store.uses_workload_identity for store in stores):
+        variables = [item for item in world.spec.validators.template.env if item["name"] in ENDPOINT_VARIABLES]
+        # The rule for an external name depends only on the port, so it also covers the regional endpoints.
+        urls += [item["value"] for item in variables if item.get("value")] or ["https://sts.amazonaws.com"]
+    return urls
 
 
 def _host_and_port(url: str) -> tuple[str, int]:

@@ -29,6 +29,7 @@ from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.alert_status import alert_totals
 from agentworld_operator.plan.conditions import world_conditions
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE
 from agentworld_operator.plan.kstatus import status_with_progress
 from agentworld_operator.plan.progress import validator_progress
 from agentworld_operator.resources import objects
@@ -329,11 +330,24 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
         bucket_time = timestamp(summary.bucket_complete_ms)
     return fields | {
         "bucketComplete": summary.bucket_complete,
-        "bucketProblem": summary.bucket_problem,
+        "bucketProblem": summary.bucket_problem or _unchecked_bucket_note(facts),
         # Keep the stored height while the nodes are starting or stopped, and so do not report it.
         "bucketHeight": summary.bucket_height or before.get("bucketHeight") or 0,
         **({"bucketTime": bucket_time} if bucket_time else {}),
     }
+
+
+def _unchecked_bucket_note(facts: WorldFacts) -> str:
+    """Return an explanation if the operator could not check a hibernated World's bucket with workload identity."""
+    spec = facts.topology.world.spec
+    is_stopped = spec.hibernated and not any(pod.exists for pod in facts.cluster.validators.values())
+    store = spec.storage.object_store
+    if not (is_stopped and store and store.uses_workload_identity) or facts.bucket_height is not None:
+        return ""
+    return (
+        "the operator could not check that the last blocks are in the bucket. It needs a cloud identity of its own and"
+        f" a grant in its variable {GRANTS_VARIABLE}; its log has the details. Keep the volumes until then"
+    )
 
 
 def _endpoints(facts: WorldFacts) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 
 from agentworld_client.bucket.object_store import ObjectStore, open_store
@@ -27,7 +27,9 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.plan.identity_grants import IdentityGrant, check_grant
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
+from agentworld_operator.plan.sinks import ca_bundle_of
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import data_of
@@ -63,17 +65,19 @@ That code names the options of the ``agentworld restore`` command, which mean no
 """
 
 
-async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> RestoreHandoff:
+async def read_restore_point(
+    kube: KubernetesApi, topology: Topology, *, now_ms: int, grants: Sequence[IdentityGrant] = ()
+) -> RestoreHandoff:
     """Find the restore point that ``spec.restore`` asks for, and return its genesis, keys and height.
 
     Raise an AgentWorldError that names the manifest field to correct, or NotAvailable after a timeout.
     """
     world = topology.world
     try:
-        secrets = await _read_secrets(kube, world)
+        access = _BucketAccess(world, await _read_secrets(kube, world), await _read_ca_bundle(kube, world), grants)
         user_keys = await _read_user_keys(kube, topology)
         async with asyncio.timeout(RESTORE_TIMEOUT_SECONDS):
-            return await _RestorePointSearch(topology, secrets, now_ms).run(user_keys)
+            return await _RestorePointSearch(topology, access, now_ms).run(user_keys)
     except TimeoutError:
         bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
         message = f"timed out after {RESTORE_TIMEOUT_SECONDS:g} s while reading the backup"
@@ -85,11 +89,27 @@ async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms:
 
 
 @dataclass(frozen=True)
+class _BucketAccess:
+    """The credentials and CA certificates with which the operator reads the buckets of one World."""
+
+    world: World
+    secrets: Mapping[SecretEntry, bytes]
+    ca_bundle: str
+    grants: Sequence[IdentityGrant]
+
+    def open(self, bucket: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
+        """Open a bucket. Raise InvalidField if that needs the operator's own identity and no grant allows it."""
+        check_grant(self.grants, self.world, bucket=bucket, field=field)
+        secrets, world_id = self.secrets.__getitem__, self.world.spec.world_id
+        return open_store(bucket, secrets, world_id, field=field, ca_bundle=self.ca_bundle, is_foreign_bundle=True)
+
+
+@dataclass(frozen=True)
 class _RestorePointSearch:
     """The search for the point from which a World is restored, in ``spec.restore.from`` and in its own bucket."""
 
     topology: Topology
-    secrets: Mapping[SecretEntry, bytes]
+    access: _BucketAccess
     now_ms: int
 
     @property
@@ -109,7 +129,7 @@ class _RestorePointSearch:
         restore, own_bucket = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
         identity = None
         if restore.identity_ref is not None:
-            secret = self.secrets[SecretEntry(**vars(restore.identity_ref))]
+            secret = self.access.secrets[SecretEntry(**vars(restore.identity_ref))]
             identity = decode_text(secret, field=_IDENTITY_FIELD)
         source_bucket = restore.from_ or own_bucket
         if source_bucket is None:
@@ -118,7 +138,7 @@ class _RestorePointSearch:
                 field=_FROM_FIELD,
                 remedy="specify the bucket to restore from",
             )
-        with self._open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
+        with self.access.open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
             genesis_hash = await find_genesis(store, restore.genesis_hash or None)
             source = BucketSource(store, genesis_hash)
             point = await find_restore_point(source, height=restore.height, identity=identity)
@@ -126,17 +146,17 @@ class _RestorePointSearch:
                 return await self._build_handoff(source, point, user_keys)
         # The World's own bucket, which will receive the new blocks, may already have some.
         own_ids: Mapping[int, str | None] = {}
-        if own_bucket is not None and own_bucket.secrets:
-            with self._open(own_bucket, _STORE_FIELD) as store:
+        if own_bucket is not None and own_bucket.has_credentials:
+            with self.access.open(own_bucket, _STORE_FIELD) as store:
                 own_ids = await _boundary_block_ids(BucketSource(store, genesis_hash), point.height)
-        with self._open(source_bucket, _FROM_FIELD) as store:
+        with self.access.open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             source_ids = {height: await source.block_id(height) for height in own_ids}
             if not _has_own_continuation(own_ids, source_ids, point.height):
                 handoff = await self._build_handoff(source, point, user_keys)
                 return dataclasses.replace(handoff, past=RestoreSpec(from_=source_bucket, height=point.height))
         # The world was restored from this point before, has committed blocks since, and has been lost again.
-        with self._open(own_bucket or source_bucket, _STORE_FIELD) as store:
+        with self.access.open(own_bucket or source_bucket, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             newest_point = await find_restore_point(source, height=None, identity=identity)
             return await self._build_handoff(source, newest_point, user_keys)
@@ -155,9 +175,6 @@ class _RestorePointSearch:
         return RestoreHandoff(
             genesis=genesis, kept=key_backup, revocations=revocations, height=point.height, renewal=rekey
         )
-
-    def _open(self, bucket: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
-        return open_store(bucket, self.secrets.__getitem__, self.world.spec.world_id, field=field)
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
@@ -218,6 +235,11 @@ async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, 
     return {entry: (data[entry.name] or {})[entry.key] for entry in fields}
 
 
+async def _read_ca_bundle(kube: KubernetesApi, world: World) -> str:
+    entry = world.spec.trust.entry
+    return ca_bundle_of(entry, await kube.get("ConfigMap", world.metadata.namespace, entry.name)) if entry else ""
+
+
 async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
     """Return the private keys in the Secrets that MembershipKeys name in ``spec.secretRef``, by key id."""
     names = [key.spec.secret_ref.name for key in topology.keys if key.spec.secret_ref is not None]
@@ -236,13 +258,17 @@ async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, clus
     if nodes.genesis is None or not world.spec.hibernated or has_validator_pods:
         return None
     bucket = world.spec.storage.object_store
-    if bucket is None or bucket.secret_ref is None:
+    if bucket is None or not bucket.has_credentials:
         return None
     try:
         async with asyncio.timeout(HEIGHT_TIMEOUT_SECONDS):
-            secret = await kube.get("Secret", world.metadata.namespace, bucket.secret_ref.name)
+            reference = bucket.secret_ref
+            secret = await kube.get("Secret", world.metadata.namespace, reference.name) if reference else None
             entries = {} if secret is None else data_of(secret)
-            with open_store(bucket, lambda entry: entries[entry.key], world.spec.world_id) as store:
+            secrets = {entry: entries[entry.key] for entry in bucket.secrets}
+            grants = scope.context.settings.identity_grants
+            access = _BucketAccess(world, secrets, await _read_ca_bundle(kube, world), grants)
+            with access.open(bucket, _STORE_FIELD) as store:
                 tip = await BucketSource(store, nodes.genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
         # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.

@@ -54,7 +54,9 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
     if scope.was_initialized or world.spec.restore is None or world.spec.paused:
         return AdoptionResult()
     try:
-        handoff = await read_restore_point(kube, scope.topology, now_ms=scope.now_ms)
+        handoff = await read_restore_point(
+            kube, scope.topology, now_ms=scope.now_ms, grants=scope.context.settings.identity_grants
+        )
         created = await _create_missing_resources(scope, handoff)
     except KubernetesError:
         raise

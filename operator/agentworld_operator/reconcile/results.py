@@ -45,6 +45,7 @@ class StepResults:
     """The fields that a user has edited on Validators generated from the World. These edits have no effect."""
     key_errors: Mapping[str, InvalidField]
     """The keys and identities that cannot be read or created, by resource, such as ``MembershipKey root``."""
+    missing_inputs: tuple[str, ...]
     sinks: Sinks
     genesis: GenesisResult
     changed_artifacts: tuple[str, ...] | None
@@ -121,6 +122,7 @@ def assemble_facts(
         transfer_wait=changes.transfer.waiting_for if changes is not None else "",
         # Pods and volumes
         cluster=cluster,
+        unusable_references=(*results.sinks.bundle_problems, *results.missing_inputs),
         followers=cluster.running_followers,
         serves_clients=any(pod.ready for pod in cluster.gateways.values()),
         comparer=cluster.comparer,

@@ -21,6 +21,7 @@ from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.topology import NodePlan, Topology, remote_peer_entries
 from agentworld_operator.plan import files, services
+from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
@@ -67,7 +68,7 @@ class WorkloadResult:
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
     due_ms: tuple[int, ...]
-    """The times at which a volume must be checked again, in Unix milliseconds."""
+    """The times at which a volume or the gateways' disruption budget must be checked again, in Unix milliseconds."""
     agent_seed_problems: tuple[str, ...] = ()
     """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
 
@@ -188,6 +189,10 @@ async def _ensure_shared_objects(
     ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
     budget = services.disruption_budget(topology, membership.in_force, ready, present=nodes.present_elsewhere)
     desired += [budget] if budget else []
+    gateways = applier.get_owned("Deployment", objects.follower_name(scope.world.name, "gateway"))
+    budget = gateway_budget(scope.world, gateways, pods=applier.pods_of("gateway"), now_ms=scope.now_ms)
+    desired += [budget] if budget else []
+    desired += services.follower_accounts(topology, applier.owned("Deployment").values())
     for node in scope.validators.values():
         desired += services.node_access(topology, node)
     for obj in desired:
@@ -277,7 +282,10 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
         outdated_pods=tuple(dict.fromkeys([*outdated, *nodes.stale_pods])),
         template_changes=template_changes,
         volume_problems={name: volume.problem for name, volume in volumes.items() if volume.problem},
-        due_ms=tuple(time_ms for volume in volumes.values() for time_ms in volume.due_ms),
+        due_ms=(
+            *(time_ms for volume in volumes.values() for time_ms in volume.due_ms),
+            *budget_deadlines_ms(scope.world, scope.applier.pods_of("gateway")),
+        ),
     )
 
 

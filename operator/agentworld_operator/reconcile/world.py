@@ -36,6 +36,7 @@ from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.facts import WorldFacts
+from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
 from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
@@ -147,13 +148,15 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
 async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) -> Outcome:
     """Run the remaining steps for a World whose manifests are valid and whose nodes have been planned."""
     world = scope.world
+    references = [*referenced_objects(world, scope.restored_from), *input_references(scope.topology)]
+    referenced = await read_referenced(scope.context.kube, references)
+    scope = dataclasses.replace(scope, topology=with_input_revisions(scope.topology, referenced))
     # If this is False, the steps change nothing but the status.
     acting = not (world.spec.paused or scope.topology.problems or adoption.blocker)
 
     # 3. Create the prerequisites of the nodes. The keys and identities come first, because the genesis lists them.
     overruled_fields = await ensure_implied_resources(scope) if acting else None
     key_errors = await ensure_first_keys(scope, acting=acting)
-    referenced = await read_referenced(scope.context.kube, referenced_objects(world, scope.restored_from))
     sinks = plan_sinks(world, referenced, scope.restored_from)
     genesis_result = await ensure_genesis(scope, acting=acting)
 
@@ -193,6 +196,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
         overruled_fields=overruled_fields,
         key_errors=key_errors,
         sinks=sinks,
+        missing_inputs=missing_inputs(scope.topology, referenced),
         genesis=genesis_result,
         changed_artifacts=changed_artifacts,
         card=card,
