@@ -212,6 +212,10 @@ def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
     assert not unmet, f"run make lock: requirements/{lock}.lock does not satisfy {unmet}"
 
 
+def test_node_image_has_libp2p_and_the_mcp_server() -> None:
+    assert locked_versions("node-image").keys() >= {*locked_versions("libp2p"), "mcp"}
+
+
 @pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build"])
 def test_lock_files_agree_with_the_dev_lock(lock: str) -> None:
     everything = locked_versions("dev")

@@ -72,6 +72,7 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
         evidence={},
         bucket_height=None,
         transfer_wait="",
+        agent_seed_problems=(),
         volume_problems={},
         rollout_step=None,
     )

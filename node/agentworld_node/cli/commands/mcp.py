@@ -117,19 +117,13 @@ async def mcp(
     from agentworld_client.mcp.server import listen, serving, url_of
 
     names = [name.strip() for value in agents for name in value.split(",")]
-    if port is None and len(names) > 1 and not renew:
-        raise InvalidField(
-            "must name a single agent when serving over standard input and output",
-            field="--agent",
-            remedy="add --http 0",
-        )
+    if port is None:
+        _check_stdio_options(names, renew=renew, has_http_options=bool(host != DEFAULT_HOST or allow_host or token_dir))
     if model and record is None:
         raise InvalidField("is used only in transcripts", field="--model", remedy="add --record DIR")
-    if port is None and (host != DEFAULT_HOST or allow_host or token_dir):
-        raise InvalidField("is required by --host, --allow-host and --tokens", field="--http", remedy="add --http PORT")
     if renew and token_dir is not None:
         raise InvalidField("cannot be combined with --tokens", field="--renew", remedy="change the token files instead")
-    allowed_hosts = _parse_hosts(host, allow_host or [], has_tokens=token_dir is not None)
+    hosts = _parse_hosts(host, allow_host or [], has_tokens=token_dir is not None)
     tokens = None if token_dir is None else TokenDirectory(token_dir, sorted(set(names)), now_ms=monotonic_ms())
     raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
@@ -158,10 +152,9 @@ async def mcp(
                 wait_to_join=listener is not None,
             )
         )
-        if listener is None:
-            server_task = asyncio.create_task(server.on_stdio())
-        else:
-            server_task = asyncio.create_task(server.on_http(listener, tokens=tokens, allowed_hosts=allowed_hosts))
+        server_task = asyncio.create_task(
+            server.on_stdio() if listener is None else server.on_http(listener, tokens=tokens, allowed_hosts=hosts)
+        )
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(signal_number, server_task.cancel)
         if listener is not None and token_dir is not None:
@@ -173,6 +166,18 @@ async def mcp(
                 "[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]"
             )
         await _until_first_ends(server_task, server.following)
+
+
+def _check_stdio_options(names: list[str], *, renew: bool, has_http_options: bool) -> None:
+    """Raise InvalidField for options that need --http."""
+    if len(names) > 1 and not renew:
+        raise InvalidField(
+            "must name a single agent when serving over standard input and output",
+            field="--agent",
+            remedy="add --http 0",
+        )
+    if has_http_options:
+        raise InvalidField("is required by --host, --allow-host and --tokens", field="--http", remedy="add --http PORT")
 
 
 def _parse_hosts(host: str, allow_host: list[str], *, has_tokens: bool) -> list[str]:
