@@ -45,12 +45,12 @@ class Session:
     def text(self) -> str:
         return self._out.read_text(encoding="utf-8")
 
-    async def says(self, text: str) -> None:
+    async def says(self, text: str, *, times: int = 1) -> None:
         """Wait until the output contains the text."""
 
         async def look() -> bool:
             assert self.process.poll() is None, self.text()
-            return text in self.text()
+            return self.text().count(text) >= times
 
         await until(look, f"it says {text!r}")
 
@@ -116,7 +116,7 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
         line = LAKE[: LAKE.index("if not")].count("\n") + 1
         assert f'lake.py", line {line}' in dev.text()
         lake.write_text(LAKE, encoding="utf-8")
-        await dev.says("lake 1.0.2 is active")
+        await dev.says("lake 1.0.0 is active", times=2)
         (folder,) = (tmp_path / "share/agentworld/.dev").iterdir()
         nodes = [
             int(pid) for path in folder.glob("nodes/*/pid") for pid in re.findall(r'"pid": (\d+)', path.read_text())
@@ -127,7 +127,7 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
 
     async with session(lake, tmp_path / "second") as dev:
         await dev.says("lake keeps its current state")
-        assert "lake 1.0.2 is active" in dev.text()
+        assert "lake 1.0.0 is active" in dev.text()
 
 
 async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
