@@ -52,7 +52,7 @@ async def deploy_module(
     the deployment until ``revision`` changes. Errors of the gateway are raised, and refusals are part of the result.
     """
     target = Target(module_id=module.module_id, module=module)
-    revision = f"{module.manifest['wasm_hash']}/{revision}"
+    revision = f"{module.manifest['wasm_hash']!s}/{revision}"
     return await _converge(
         client, target, signers=signers, manual=manual, revision=revision, stored=checkpoint, save=save, prefix=prefix
     )
