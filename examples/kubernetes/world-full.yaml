@@ -12,6 +12,13 @@ spec:
       resources:
         requests: {cpu: 250m, memory: 512Mi}
         limits: {cpu: "2", memory: 2Gi}
+      env:
+        - name: HTTPS_PROXY
+          valueFrom: {secretKeyRef: {name: proxy, key: url, optional: true}}
+      volumes: [{name: company, configMap: {name: company-files, optional: true}}]
+      volumeMounts: [{name: company, mountPath: /etc/company}]
+      # For workload identity on EKS, add eks.amazonaws.com/role-arn.
+      serviceAccountAnnotations: {example.com/team: games}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -32,6 +39,11 @@ spec:
   storage:
     snapshotInterval: 128
     retainSnapshots: 5
+    # To back up with the validators' cloud role instead of an access key:
+    # objectStore: {bucket: worlds, region: eu-west-1, credentials: WorkloadIdentity}
+  # To trust a private CA for the bucket, alert sinks and restores:
+  # trust: {caBundle: {configMapKeyRef: {name: company-ca, key: ca.crt}}}
+  # Two or more gateways get a PodDisruptionBudget.
   gateway:
     replicas: 2
     service:

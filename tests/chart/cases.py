@@ -374,7 +374,28 @@ FORMATS = [
     Case("host with a port", world("gateway.hosts", ["a.example:80"]), format_of("spec.gateway.hosts[]")),
 ]  # fmt: skip
 
-CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS]
+IDENTITY = {"bucket": "worlds", "credentials": "WorkloadIdentity"}
+VOLUMES = [{"name": "a", "emptyDir": {}}, {"name": "b", "secret": {"secretName": "b"}}]
+FROM_SECRET = {"name": "A", "valueFrom": {"secretKeyRef": {"name": "a", "key": "a"}}}
+POD_INPUTS = [
+    Case("pruning with workload identity", world("storage", {"objectStore": IDENTITY, "pruneToBucket": True})),
+    Case("two kinds of credentials", world("storage.objectStore", {**IDENTITY, "secretRef": {"name": "s3"}}),
+         Rule("self.credentials !=")),
+    Case("a CA bundle", world("trust.caBundle.configMapKeyRef.name", "ca")),
+    Case("pod inputs", validator(env=[FROM_SECRET], volumes=VOLUMES, volumeMounts=[{"name": "a", "mountPath": "/a"}])),
+    Case("variable with two sources", validator(env=[{**FROM_SECRET, "value": "a"}]), Rule("self.valueFrom")),
+    Case("source in capitals", validator(env=[{"name": "A", "valueFrom": {"secretKeyRef": {"name": "A", "key": "a"}}}]),
+         format_of("spec.env[].valueFrom.secretKeyRef.name")),
+    Case("a host path", validator(volumes=[{"name": "a", "hostPath": {"path": "/mnt"}}]), Rule("self.emptyDir")),
+    Case("volume in capitals", validator(volumes=[{"name": "A", "emptyDir": {}}]), format_of("spec.volumes[].name")),
+    Case("mount without a volume", validator(volumeMounts=[{"name": "a", "mountPath": "/a"}]), Rule("volumes.exists")),
+    Case("relative mount", validator(volumes=VOLUMES, volumeMounts=[{"name": "a", "mountPath": "a"}]),
+         format_of("spec.volumeMounts[].mountPath")),
+    Case("mount over the data", validator(volumes=VOLUMES, volumeMounts=[{"name": "a", "mountPath": "/data"}]),
+         Rule("etc/agentworld")),
+]  # fmt: skip
+
+CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS, *POD_INPUTS]
 
 # The largest objects that the schema allows. They must fit the runtime CEL cost budget and the object size limit.
 LARGEST = [
