@@ -22,8 +22,8 @@ from agentworld_core.manifests.fields import (
     fields_of,
     format_duration,
 )
-from agentworld_core.manifests.resources import GROUP, VERSION, MembershipKey, Resource, Validator, World
-from agentworld_core.manifests.statuses import MembershipKeyStatus, ValidatorStatus, WorldStatus
+from agentworld_core.manifests.resources import GROUP, VERSION, MembershipKey, Resource, Validator, World, WorldModule
+from agentworld_core.manifests.statuses import MembershipKeyStatus, ValidatorStatus, WorldModuleStatus, WorldStatus
 from agentworld_core.planning.topology import NEW_WORLD
 from wirespec.files import ROOT
 from wirespec.schema import field_comments
@@ -126,6 +126,26 @@ KINDS = (
             ("Converged", condition("RevocationsConverged"), "Whether all nodes reject the revoked keys."),
             ("Next rotation", ".status.nextRotationTime", "Time of the next scheduled rotation."),
             ("Requested", ".spec.generation", "Generation that the spec requests."),
+        ),
+    ),
+    Kind(
+        spec=WorldModule,
+        status=WorldModuleStatus,
+        short="awm",
+        columns=(
+            WORLD_COLUMN,
+            READY,
+            ("Reason", '.status.conditions[?(@.type=="Ready")].reason', "Reason of the Ready condition."),
+            ("Version", ".status.version", "Version of the module that is active."),
+            ("Source", ".status.summary.sourceHash", "Start of the source hash of the active version."),
+            ("Since", ".status.sinceHeight", "Height since which the version has been active."),
+            ("For clients", ".status.summary.forClients", "Effects of the latest change on clients."),
+            AGE,
+        ),
+        wide=(
+            ("Approval", ".spec.approval", "Whether changes are approved automatically."),
+            ("Proposal", ".status.proposal", "Governance proposal for the latest change."),
+            ("Message", '.status.conditions[?(@.type=="Ready")].message', "Message of the Ready condition."),
         ),
     ),
 )

@@ -1,4 +1,4 @@
-"""Status conditions of World, Validator and MembershipKey resources: types, reasons and constructors."""
+"""Status conditions of the custom resources: types, reasons and constructors."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 #: Validator (True): The validator is voting, and its pod is ready. A suspended validator has no such condition.
 #: MembershipKey (True): The key is used for signing. The condition is `Unknown` while no node confirms that the key is
 #: trusted, and absent while the World is hibernated.
+#: WorldModule (True): The module that the source describes is active. The condition is absent while the World is
+#: paused or hibernated.
 READY = "Ready"
 
 #: World (True): The genesis exists. The message contains the genesis hash.
@@ -94,12 +96,14 @@ ROTATING = "Rotating"
 #: Validator (False): The validator is starting, joining, leaving or being updated.
 #: MembershipKey (False): The key is being created, a rotation has not switched to the new key, or a revocation is not
 #: confirmed.
+#: WorldModule (False): The module is being built or deployed, or waits for its World, its source or an approval.
 RECONCILING = "Reconciling"
 
 #: World (False): The manifest cannot take effect until you fix the cause, so deployment tools report a failure. The
 #: operator keeps retrying. The condition is `Unknown` while a new problem may still end by itself.
 #: Validator (False): The validator cannot start, or a change cannot be applied to it.
 #: MembershipKey (False): The key cannot be created, rotated or revoked.
+#: WorldModule (False): The module cannot be built or deployed, or was changed by hand.
 STALLED = "Stalled"
 
 # Reasons of the condition Rotating, in the order of a rotation. The steps that wait are named by the rotation
@@ -403,9 +407,11 @@ SUPERVISOR_FAILED = "SupervisorFailed"
 RECONCILE_FAILED = "ReconcileFailed"
 
 #: The code that the WorldModule describes is active.
+#: Event: Normal.
 ACTIVE = "Active"
 
 #: The module of a deleted WorldModule is no longer active. Its state and rows are kept.
+#: Event: Normal.
 INACTIVE = "Inactive"
 
 #: The source of the WorldModule is being built.
@@ -413,6 +419,7 @@ BUILDING = "Building"
 
 #: The source of the WorldModule cannot be built. The previous rules stay active.
 #: Action: Correct the file and line that the message names.
+#: Event: Warning.
 BUILD_FAILED = "BuildFailed"
 
 #: The module is being uploaded, proposed, checked in a dry run, approved or applied.
@@ -420,24 +427,47 @@ DEPLOYING = "Deploying"
 
 #: The proposal has passed its dry run, and `spec.approval` is `Manual`.
 #: Action: Review `status.forClients`. Then set `spec.approval` to `Automatic`, or run the command in the message.
+#: Event: Normal.
 APPROVAL_PENDING = "ApprovalPending"
 
 #: The proposal has failed its dry run. The previous rules stay active.
 #: Action: Correct the source, or fix the cause in the world. The dry run is repeated when a required capability or the
 #: protocol version changes, or when another proposal is applied.
+#: Event: Warning.
 DRY_RUN_FAILED = "DryRunFailed"
 
 #: A holder of a governance key has rejected the proposal.
 #: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to propose it again.
+#: Event: Warning.
 PROPOSAL_REJECTED = "ProposalRejected"
 
 #: The world has refused a step of the deployment, for example because it has no room for the code.
 #: Action: Fix the cause in the message, then set the annotation `agentworld.dev/reapply` to a new value.
+#: Event: Warning.
 DEPLOYMENT_REFUSED = "DeploymentRefused"
 
 #: The module was changed by hand after it was deployed. The change is kept, because it may be an emergency rollback.
 #: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to overwrite the change.
+#: Event: Warning.
 DRIFTED = "Drifted"
+
+#: The ConfigMap in `spec.source` of a WorldModule does not exist, or lacks the entry. The previous rules stay active.
+#: Action: Create the ConfigMap, or correct `spec.source`.
+SOURCE_MISSING = "SourceMissing"
+
+#: An older WorldModule manages the same module of the same World.
+#: Action: Delete one of the two. The module stays active.
+#: Event: Warning.
+DUPLICATE_MODULE = "DuplicateModule"
+
+#: A WorldModule cannot be checked or deployed, because its World is starting or does not commit blocks.
+#: Action: If this persists, check the conditions of the World.
+WORLD_NOT_READY = "WorldNotReady"
+
+#: A WorldModule was deleted, but its module cannot be deactivated yet, for example because signatures are missing.
+#: Action: Follow the message of the Event on the World.
+#: Event: Warning.
+DEACTIVATION_PENDING = "DeactivationPending"
 
 # Reasons that were introduced for events. A few are also reasons of conditions.
 

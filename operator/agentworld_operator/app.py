@@ -103,7 +103,7 @@ exit codes:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="agentworld-operator",
-        description="Kubernetes operator that reconciles World, Validator and MembershipKey resources.",
+        description="Kubernetes operator that reconciles World, Validator, MembershipKey and WorldModule resources.",
         epilog=_HELP_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

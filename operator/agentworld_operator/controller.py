@@ -22,10 +22,12 @@ from typing import Any, NamedTuple
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.topology import WORLD_LABEL
-from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout
+from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout, describe_error
 from agentworld_operator.fence import fenced
-from agentworld_operator.kube import OWN_KINDS
+from agentworld_operator.kube import OWN_KINDS, REQUIRED_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
+from agentworld_operator.modules.access import LedgerAccess
+from agentworld_operator.modules.controller import ModuleController
 from agentworld_operator.plan.pod_state import is_status_current
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
@@ -78,6 +80,8 @@ class Scope:
         self.readable = asyncio.Event()
         """Set by a successful list, and cleared when access is denied. The watches start only while it is set."""
         self.restart_watches = asyncio.Event()
+        self.kinds: tuple[str, ...] = OWN_KINDS
+        """The custom resources to watch. WorldModule is left out while its CRD or the permission for it is missing."""
         self.error = ""
         """Why the last list failed; empty if it succeeded."""
         self.checked_at: float | None = None
@@ -103,6 +107,7 @@ class Controller:
         """The Worlds that have been queued and are not known to be deleted, even if another operator manages them."""
         self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
         self.leadership = Leadership(context.kube, self._name, self, clock=clock)
+        self._modules = ModuleController(context, self.leadership, access_to=self._ledger_access, clock=clock)
         self._failing_since: dict[WorldKey, float] = {}
         self._polling: set[WorldKey] = set()
         self._has_listed = False
@@ -135,6 +140,7 @@ class Controller:
                 group.create_task(self.leadership.run())
                 workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
                 group.create_task(self.queue.run(self._reconcile, workers=workers, detach_seconds=detach_seconds))
+                group.create_task(self._modules.run())
                 for scope in self.scopes.values():
                     group.create_task(self._relist_forever(scope))
                 group.create_task(self._poll_forever())
@@ -241,9 +247,10 @@ class Controller:
         """
         scope = self.scopes[namespace]
         try:
-            listed = {kind: await self._list(scope, kind) for kind in OWN_KINDS}
+            listed = {kind: await self._list(scope, kind) for kind in REQUIRED_KINDS}
+            listed |= await self._list_modules(scope)
         except Exception as error:
-            message = f"failed to list resources in {scope}: {_describe_error(error)}"
+            message = f"failed to list resources in {scope}: {describe_error(error)}"
             if message != scope.error:
                 remedy = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
                 is_internal = not isinstance(error, AgentWorldError)
@@ -273,6 +280,26 @@ class Controller:
             if (key := world_of(kind, obj)) is not None:
                 self.queue.add(key)
         return resources
+
+    async def _list_modules(self, scope: Scope) -> dict[str, list[Object]]:
+        """List the WorldModules of a scope, by kind, and watch them only while that works.
+
+        The CRDs and roles may be managed apart from the chart, and be older. Worlds must be served all the same.
+        """
+        try:
+            listed = {"WorldModule": await self._list(scope, "WorldModule")}
+        except KubernetesError as error:
+            remedy = "if this persists, install the CRDs and roles of this version of the chart"
+            log.warning("failed to list the WorldModules in %s: %s; %s", scope, error, remedy)
+            if not error.is_rejection:
+                return {}
+            listed = {}
+            scope.watches.check("WorldModule", [])
+        kinds = (*REQUIRED_KINDS, *listed)
+        if kinds != scope.kinds:
+            scope.kinds = kinds
+            scope.restart_watches.set()
+        return listed
 
     def _abandon(self, scope: Scope) -> None:
         """Stop the watches, polls and Lease renewals of a scope until it can be listed again."""
@@ -327,6 +354,11 @@ class Controller:
         except NotLeading as error:
             log.warning("%s: aborting the reconcile: %s", key, error)
             return 0.0
+        except Exception:
+            if self._keeps_failing(key):
+                self._modules.queue.add(key)  # their statuses must show the failure too
+            raise
+        self._modules.queue.add(key)
         if outcome.exists:
             self._last_reconciles[key] = _LastReconcile(outcome, self._clock())
         else:
@@ -346,7 +378,7 @@ class Controller:
             if self._keeps_failing(key):
                 try:
                     async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
-                        await report_failure(context, key.namespace, key.name, _describe_error(error))
+                        await report_failure(context, key.namespace, key.name, describe_error(error))
                 except (KubernetesError, TimeoutError) as report_error:
                     log.warning("%s: failed to record the reconcile error in the status: %r", key, report_error)
             raise
@@ -367,7 +399,11 @@ class Controller:
             raise ReconcileTimeout(f"the reconcile did not finish within {seconds:g} s", remedy=remedy) from None
 
     def _keeps_failing(self, key: WorldKey) -> bool:
-        return self._clock() - self._failing_since[key] >= FAILING_SECONDS
+        return key in self._failing_since and self._clock() - self._failing_since[key] >= FAILING_SECONDS
+
+    def _ledger_access(self, namespace: str, name: str) -> LedgerAccess | None:
+        last = self._last_reconciles.get(WorldKey(namespace, name))
+        return None if last is None else last.outcome.ledger
 
     def _forget(self, key: WorldKey) -> None:
         self._failing_since.pop(key, None)
@@ -406,16 +442,7 @@ class Controller:
             while True:
                 await asyncio.sleep(self._settings.poll_seconds)
                 rounds.create_task(self.poll())
-
-
-def _describe_error(error: Exception) -> str:
-    """Return a description of an error that is safe to show in a status.
-
-    Only the type of an unexpected exception is given, because its text could contain a secret.
-    """
-    if isinstance(error, AgentWorldError):
-        return str(error)
-    return f"internal error ({type(error).__name__}); see the operator's log"
+                rounds.create_task(self._modules.poll())
 
 
 # Filtering of watch events, and detection of watches that have stopped delivering them.

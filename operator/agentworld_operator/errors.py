@@ -48,3 +48,13 @@ class NotLeading(Exception):
     It deliberately does not derive from AgentWorldError. Code that catches an error from a node or the API server and
     then continues must not catch this one.
     """
+
+
+def describe_error(error: Exception) -> str:
+    """Return a description of an error that is safe to show in a status.
+
+    Only the type of an unexpected exception is given, because its text could contain a secret.
+    """
+    if isinstance(error, AgentWorldError):
+        return str(error)
+    return f"internal error ({type(error).__name__}); see the operator's log"

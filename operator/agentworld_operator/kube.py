@@ -52,6 +52,7 @@ KINDS = {
     "World": Kind(API_VERSION, "worlds"),
     "Validator": Kind(API_VERSION, "validators"),
     "MembershipKey": Kind(API_VERSION, "membershipkeys"),
+    "WorldModule": Kind(API_VERSION, "worldmodules"),
     "Event": Kind("v1", "events"),
     "Pod": Kind("v1", "pods"),
     "PersistentVolumeClaim": Kind("v1", "persistentvolumeclaims"),
@@ -66,8 +67,10 @@ KINDS = {
     "RoleBinding": Kind("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Lease": Kind("coordination.k8s.io/v1", "leases"),
 }
+# The custom resources without which no World can be reconciled.
+REQUIRED_KINDS = ("World", "Validator", "MembershipKey")
 # The custom resources that this project defines.
-OWN_KINDS = ("World", "Validator", "MembershipKey")
+OWN_KINDS = (*REQUIRED_KINDS, "WorldModule")
 CHILD_KINDS = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
 """The kinds of objects that the operator creates for a World."""
 
@@ -149,7 +152,17 @@ class KubernetesApi:
             if error.status != 404:
                 raise
 
-    async def _request(
+    async def read_log(self, namespace: str, pod: str, *, container: str, limit: int) -> bytes:
+        """Return the first ``limit`` bytes of a container's log."""
+        query = [("container", container), ("limitBytes", str(limit))]
+        return await self._send("GET", KINDS["Pod"].path(namespace, pod, "log"), query=query)
+
+    async def _request(self, method: str, path: str, **options: Any) -> Object:
+        """Send one request with the options of ``_send``, and return the parsed JSON response."""
+        parsed = json.loads(await self._send(method, path, **options))
+        return parsed if isinstance(parsed, dict) else {}
+
+    async def _send(
         self,
         method: str,
         path: str,
@@ -157,8 +170,8 @@ class KubernetesApi:
         body: dict[str, Any] | None = None,
         query: list[tuple[str, str]] | None = None,
         content_type: str = _JSON,
-    ) -> Object:
-        """Send one request and return the parsed JSON response. Raise KubernetesError on any failure or timeout."""
+    ) -> bytes:
+        """Send one request and return the response body. Raise KubernetesError on any failure or timeout."""
         self.requests[method] += 1
         headers = {"Accept": _JSON, "Content-Type": content_type}
         try:
@@ -178,8 +191,7 @@ class KubernetesApi:
             raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
         if not 200 <= response.status <= 299:
             raise _error_from_response(method, path, response.status, data.decode(errors="replace"))
-        parsed = json.loads(data)
-        return parsed if isinstance(parsed, dict) else {}
+        return bytes(data)
 
 
 def _error_from_response(method: str, path: str, status: int, body: str) -> KubernetesError:

@@ -12,7 +12,7 @@ import concurrent.futures
 import dataclasses
 import functools
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import kopf
@@ -51,7 +51,8 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
         started_at = loop.time()
         try:
             await _run_until_set(
-                scope.restart_watches, _run_in_thread(functools.partial(_run_kopf, on_event, scope.namespace))
+                scope.restart_watches,
+                _run_in_thread(functools.partial(_run_kopf, on_event, scope.namespace, kinds=scope.kinds)),
             )
         except Exception as error:  # noqa: BLE001 - the watches must restart after any error
             log.warning("the watches of %s failed: %s: %s", scope, type(error).__name__, error)
@@ -75,13 +76,13 @@ async def _run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) 
         task.result()
 
 
-async def _run_kopf(on_event: OnEvent, namespace: str | None) -> None:
+async def _run_kopf(on_event: OnEvent, namespace: str | None, *, kinds: Sequence[str]) -> None:
     """Run kopf on a namespace (None for the whole cluster) until the first of its tasks exits.
 
     ``kopf.operator`` is not used because it would then wait for the remaining tasks, which may never finish.
     """
     tasks = await kopf.spawn_tasks(
-        registry=watch_registry(on_event),
+        registry=watch_registry(on_event, kinds),
         settings=watch_settings(),
         standalone=True,
         clusterwide=namespace is None,
@@ -132,7 +133,7 @@ Changes to other kinds are noticed at the next periodic reconcile.
 """
 
 
-def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
+def watch_registry(on_event: OnEvent, own_kinds: Sequence[str] = OWN_KINDS) -> kopf.OperatorRegistry:
     """Build a kopf registry with a login handler, and one handler per watched kind that calls ``on_event``."""
     registry = kopf.OperatorRegistry()
 
@@ -143,7 +144,7 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
         async def forward_event(event: Any, **_: Any) -> None:
             on_event(kind, str(event.get("type") or ""), {"kind": kind, **event["object"]})
 
-    for kind in OWN_KINDS:
+    for kind in own_kinds:
         watch(kind)
     for kind in WATCHED_CHILDREN:
         watch(kind, labels={WORLD_LABEL: kopf.PRESENT})

@@ -1,5 +1,6 @@
 {{- if and .Values.rbac.create .Values.rbac.aggregate }}
-# Extend the built-in roles: view can read our resources, edit can also run worlds, and only admin can change keys.
+# Extend the built-in roles: view can read our resources, edit can also run worlds, and only admin can change keys
+# and modules. The operator signs a WorldModule with the governance keys, so both need the same protection.
 # Keys are restricted because a user who can edit a governance MembershipKey controls which validators vote.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -11,6 +12,9 @@ metadata:
 rules:
   - apiGroups: [agentworld.dev]
     resources: [worlds, worlds/status, worlds/scale, validators, validators/status, membershipkeys, membershipkeys/status]
+    verbs: [get, list, watch]
+  - apiGroups: [agentworld.dev]
+    resources: [worldmodules, worldmodules/status]
     verbs: [get, list, watch]
   # The operator's Lease shows whether an operator is active in the namespace, and when it last was.
   - apiGroups: [coordination.k8s.io]
@@ -42,6 +46,6 @@ metadata:
     {{- include "agent-world.labels" . | nindent 4 }}
 rules:
   - apiGroups: [agentworld.dev]
-    resources: [membershipkeys]
+    resources: [membershipkeys, worldmodules]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}

@@ -439,6 +439,14 @@ class MembershipKeyStatus:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ModuleSummary:
+    """Shortened status fields of a WorldModule."""
+
+    source_hash: Annotated[str, text(64)] = ""  #: First 12 digits of status.sourceHash.
+    for_clients: Annotated[str, text(128)] = ""  #: First entry of status.forClients, and the number of further ones.
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorldModuleStatus:
     """Most recently observed state of the WorldModule. The operator derives it, and rebuilds it if it is lost."""
 
@@ -454,3 +462,4 @@ class WorldModuleStatus:
     for_clients: Annotated[tuple[str, ...], items(text(1024), 32)] = ()
     #: Governance keys or parties whose approval the open proposal still lacks.
     missing_signatures: Annotated[tuple[str, ...], items(text(256), 64)] = ()
+    summary: ModuleSummary | None = None  #: Shortened fields for the columns of `kubectl get`.

@@ -303,7 +303,7 @@ def _container(topology: Topology, image: Image, template: PodTemplate, name: st
         # These are needed because the user id has no entry in /etc/passwd, and the root file system is read-only.
         "env": [{"name": "HOME", "value": "/tmp"}, {"name": "LOGNAME", "value": "agentworld"}, *template.env],  # noqa: S108
         "resources": template.resources,
-        "securityContext": _CONTAINER_SECURITY,
+        "securityContext": CONTAINER_SECURITY,
     }
 
 
@@ -314,7 +314,7 @@ def _common_pod_spec(topology: Topology, template: PodTemplate, component: str, 
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": GRACE_SECONDS,
-        "securityContext": _pod_security(image.user_id),
+        "securityContext": pod_security(image.user_id),
         "topologySpreadConstraints": list(template.topology_spread_constraints)
         or [
             {
@@ -399,7 +399,8 @@ def _probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
 _TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path, not a password
 
 
-def _pod_security(user_id: int | None) -> dict[str, Any]:
+def pod_security(user_id: int | None) -> dict[str, Any]:
+    """Return the security context of a pod. Without ``user_id``, the cluster chooses the user."""
     ids = {} if user_id is None else dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), user_id)
     return {
         "runAsNonRoot": True,
@@ -409,7 +410,7 @@ def _pod_security(user_id: int | None) -> dict[str, Any]:
     }
 
 
-_CONTAINER_SECURITY = {
+CONTAINER_SECURITY = {
     "allowPrivilegeEscalation": False,
     "privileged": False,
     "readOnlyRootFilesystem": True,

@@ -54,7 +54,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
 
 
 def resources_of(world: str, resources: Iterable[Object]) -> list[Object]:
-    """Return the Validators or MembershipKeys whose ``spec.world`` names this World."""
+    """Return the resources whose ``spec.world`` names this World."""
     return [raw for raw in resources if (raw.get("spec") or {}).get("world") == world]
 
 

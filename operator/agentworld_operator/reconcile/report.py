@@ -96,7 +96,7 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     for update in updates:
         if _differs_only_in_progress(context, update.stored, update.status):
             throttled.append(update)
-        elif await _write_status(context, update.stored, update.status, update.events):
+        elif await write_status(context, update.stored, update.status, update.events):
             events += update.events
         context.refreshed.add(uid_of(update.stored))
     for event in events:
@@ -104,7 +104,7 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     await _write_problem_annotation(context, raw_world, new_status)
     next_write_ms = await _write_throttled(scope, throttled)
     if writes_world_last:
-        await _write_status(context, raw_world, new_status, own_events)
+        await write_status(context, raw_world, new_status, own_events)
 
     deadlines = [wait["deadline"] for wait in new_status.get("waits") or []]
     deadlines += [update.status["progressDeadline"] for update in member_updates if "progressDeadline" in update.status]
@@ -149,7 +149,7 @@ async def _write_throttled(scope: WorldScope, updates: Sequence[_StatusUpdate]) 
     chosen = context.throttle.pick_next([update.stored for update in updates], now_ms=scope.now_ms)
     for update in updates:
         if update.stored is chosen:
-            await _write_status(context, update.stored, update.status)
+            await write_status(context, update.stored, update.status)
             context.throttle.record_write(update.stored, now_ms=scope.now_ms)
     if all(update.stored is chosen for update in updates):
         return None
@@ -219,7 +219,7 @@ async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
     if writes_world_last:
         await _write_problem_annotation(context, world, status)
     events = [*world_events(context.status_cache.with_written_status(world), status)]
-    await _write_status(context, world, status, events)
+    await write_status(context, world, status, events)
     context.refreshed.add(uid_of(world))
     if not writes_world_last:
         await _write_problem_annotation(context, world, status)
@@ -238,7 +238,7 @@ async def _report_invalid_member(context: Context, snapshot: ApiSnapshot, member
         message = "; ".join(str(violation) for violation in error.violations)
         status = invalid_status(member, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
         events = [*key_events(context.status_cache.with_written_status(member), status)]
-    await _write_status(context, member, status, events)
+    await write_status(context, member, status, events)
     context.refreshed.add(uid_of(member))
 
 
@@ -251,14 +251,14 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
         f"the operator cannot reconcile this World, so changes are not applied and the status is outdated: {cause}"
     )
     status = failed_status(world, message, now_ms=context.now_ms())
-    await _write_status(context, world, status, [*world_events(world, status)])
+    await write_status(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
         for member in resources_of(name, await context.kube.find(kind, namespace)):
             if uid_of(member) in context.refreshed:
                 continue  # this reconcile has written its status, and the next retry would only revert the change
             status = outdated_status(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
             try:
-                await _write_status(context, member, status)
+                await write_status(context, member, status)
             except KubernetesError as error:
                 # This may be the very write at which the reconcile fails. The other resources must still be marked.
                 log.warning("failed to mark the status of %s %s as outdated: %s", kind, name_of(member), error)
@@ -288,7 +288,7 @@ async def _write_problem_annotation(context: Context, world: Object, status: Map
             raise
 
 
-async def _write_status(
+async def write_status(
     context: Context, stored: Object, status: Mapping[str, Any], events: Sequence[EventRecord] = ()
 ) -> bool:
     """Patch a resource's status and post its events, unless the status is unchanged. Return whether it had changed.

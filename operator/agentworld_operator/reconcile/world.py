@@ -8,7 +8,7 @@ A change reaches this module as follows:
 - ``queue`` merges duplicates and gives each World to one worker at a time. The worker calls ``reconcile_world``
   through the controller, which checks that this operator holds the Lease of the namespace.
 - ``reconcile_world`` runs the eight numbered steps below. Step 5 creates the pods. The returned ``Outcome`` tells the
-  queue when to run again.
+  queue when to run again. The World's WorldModules are reconciled afterwards, in a queue of their own (``modules``).
 
 The reconcile is level-triggered: it ignores the event and starts from the API server and the nodes. It never waits for
 a change to take effect, but does what is possible now and leaves the rest to a later reconcile. Every step is
@@ -35,6 +35,7 @@ from collections.abc import Mapping
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
+from agentworld_operator.modules.access import LedgerAccess, build_ledger_access
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
@@ -109,6 +110,8 @@ class Outcome:
     """The number of pods and Deployments that a rollout has yet to replace."""
     is_party: bool = False
     """Whether the World is one party of a shared world."""
+    ledger: LedgerAccess | None = None
+    """The keys and nodes with which the World's modules are deployed, or None while nothing may be changed."""
 
 
 async def reconcile_world(context: Context, namespace: str, name: str) -> Outcome:
@@ -217,6 +220,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),
         is_party=bool(scope.topology.party),
+        ledger=build_ledger_access(scope, genesis_result.genesis_hash, reports) if acting else None,
     )
 
 

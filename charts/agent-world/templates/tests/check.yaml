@@ -1,5 +1,5 @@
 {{- if .Values.test.enabled }}
-# For helm test: check that the operator's image and service account can reach the API server and find the three CRDs.
+# For helm test: check that the operator's image and service account can reach the API server and find the CRDs.
 apiVersion: v1
 kind: Pod
 metadata:

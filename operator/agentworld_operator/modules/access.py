@@ -1,0 +1,52 @@
+"""The keys and nodes that a World's reconcile hands to the reconcile of its modules."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.dataclass import dataclass
+from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.plan.pod_state import PodState
+from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.poll import NodeReports, poll_statuses
+from agentworld_operator.reconcile.scope import WorldScope
+
+_REQUEST_TIMEOUT_SECONDS = 60.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class LedgerAccess:
+    """The validators that answered a World's last reconcile, and the governance keys that the cluster holds."""
+
+    world_uid: str
+    genesis_hash: str
+    validators: tuple[PodState, ...]
+    signers: tuple[Ed25519Signer, ...] = dataclasses.field(repr=False)
+
+
+def build_ledger_access(scope: WorldScope, genesis_hash: str, reports: NodeReports) -> LedgerAccess:
+    """Collect the access to a World's ledger. It uses the validators, because a World may have no gateways."""
+    governance_keys = [key for key in scope.topology.keys if not key.spec.validator]
+    return LedgerAccess(
+        world_uid=scope.world.metadata.uid,
+        genesis_hash=genesis_hash,
+        validators=tuple(scope.backend.pods[name] for name in scope.validators if name in reports.statuses),
+        signers=tuple(signer for key in governance_keys for signer in scope.backend.signers(key.name).values()),
+    )
+
+
+async def connect_to_ledger(context: Context, access: LedgerAccess) -> GatewayClient | None:
+    """Return a client for the voting validator that has the most blocks, or None if no validator votes.
+
+    The validators are polled again, because a pod may have been replaced since the World's reconcile.
+    """
+    statuses = await poll_statuses(context, access.validators)
+    heights = {
+        pod.address: status.head.height
+        for pod in access.validators
+        if (status := statuses.get(pod.name)) and status.voting and status.genesis_hash == access.genesis_hash
+    }
+    if not heights:
+        return None
+    return context.nodes(max(heights, key=lambda address: heights[address]), request_timeout=_REQUEST_TIMEOUT_SECONDS)

@@ -1,0 +1,289 @@
+"""Reconcile of all WorldModules of one World.
+
+Each module goes through three steps: read the source, build it (``build``), and deploy the result with
+``agentworld_control.modules``. Like the World's reconcile, this one is level-triggered and may be killed at any write.
+The modules take turns, because they sign as the same agents. The failure of one does not stop the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import functools
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from agentworld_client.util.text import listing
+from agentworld_control import conditions as reasons
+from agentworld_control.modules.build import BuiltModule, download_files, source_hash
+from agentworld_control.modules.deploy import deactivate_module, deploy_module
+from agentworld_control.modules.plan import Deployment
+from agentworld_control.modules.status import Blocked, describe_deployment
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
+from agentworld_core.manifests.resources import World, WorldModule, parse_manifest
+from agentworld_operator.errors import AlreadyExists, KubernetesError, NotLeading, describe_error
+from agentworld_operator.modules.access import LedgerAccess, connect_to_ledger
+from agentworld_operator.modules.build import ModuleBuild
+from agentworld_operator.modules.report import report_module
+from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
+from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
+from agentworld_operator.reconcile.read import resources_of
+from agentworld_operator.reconcile.report import degraded_reason_of
+from agentworld_operator.resources.objects import Object, digest_of, files_of, is_deleting, metadata_of, name_of
+from agentworld_operator.resources.status import conditions_of
+
+log = logging.getLogger(__name__)
+
+STEP_TIMEOUT_SECONDS = 60.0
+"""The time limit for one module's turn on the ledger. The next turn continues where it stopped."""
+
+FOLLOW_UP_SECONDS = 1.0
+RETRY_SECONDS = 10.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class ModulesOutcome:
+    """The result of a reconcile for the controller: when to run again, and what to poll until then."""
+
+    requeue_seconds: float | None = None
+    sources: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The resourceVersion of each source ConfigMap by name. It is empty for a ConfigMap that does not exist."""
+
+
+async def reconcile_modules(
+    context: Context, namespace: str, *, world_name: str, access: LedgerAccess | None
+) -> ModulesOutcome:
+    """Bring the modules of one World as close to their WorldModules as is possible now, and write their statuses."""
+    try:
+        listed = resources_of(world_name, await context.kube.find("WorldModule", namespace))
+    except KubernetesError as error:
+        if error.status not in (403, 404):
+            raise
+        # The CRD or the permission is missing, which the controller logs. This must not count as a deletion.
+        return ModulesOutcome()
+    resources = [raw for raw in listed if not is_deleting(raw)]
+    raw_world = await context.kube.get("World", namespace, world_name)
+    if raw_world is None or is_deleting(raw_world):
+        message = f"World {world_name} does not exist in this namespace. Create it"
+        for raw in resources:
+            await report_module(context, raw, Blocked(reason=reasons.WORLD_MISSING, message=message))
+        return ModulesOutcome()
+    world = _parse_running_world(raw_world)
+    if isinstance(world, Blocked):
+        for raw in resources:
+            await report_module(context, raw, world)
+        return ModulesOutcome()
+    if access is not None and access.world_uid != world.metadata.uid:
+        access = None
+    return await _Reconcile(context, raw_world, world=world, access=access).run(resources)
+
+
+async def have_sources_changed(context: Context, namespace: str, *, sources: Mapping[str, str]) -> bool:
+    """Return whether a source ConfigMap has changed. No watch covers them, because they have no label of ours."""
+    for name, version in sources.items():
+        if _version_of(await context.kube.get("ConfigMap", namespace, name)) != version:
+            return True
+    return False
+
+
+def _version_of(config_map: Object | None) -> str:
+    return "" if config_map is None else str(config_map["metadata"]["resourceVersion"])
+
+
+def _parse_running_world(raw_world: Object) -> World | Blocked:
+    """Return the parsed World, or the reason why its modules must be left as they are."""
+    prefix = f"changes are not applied, because World {name_of(raw_world)}"
+    invalid = Blocked(reason=reasons.INVALID_SPEC, message=f"{prefix} is invalid; see its conditions", stalled=True)
+    try:
+        world = parse_manifest(raw_world)
+    except InvalidManifest:
+        return invalid
+    assert isinstance(world, World)
+    if world.spec.paused:
+        return Blocked(reason=reasons.PAUSED, message=f"{prefix} has spec.paused set")
+    if world.spec.hibernated:
+        return Blocked(reason=reasons.HIBERNATED, message=f"{prefix} has spec.hibernated set")
+    ready = conditions_of(raw_world).get(reasons.READY, {})
+    if ready.get("reason") == reasons.INVALID_SPEC and ready.get("observedGeneration") == world.metadata.generation:
+        return invalid
+    if degraded_reason_of(raw_world.get("status") or {}) == reasons.RECONCILE_FAILED:
+        return Blocked(reason=reasons.WORLD_NOT_READY, message=f"{prefix} fails to reconcile; see its conditions")
+    return world
+
+
+class _Reconcile:
+    """One reconcile of the modules of a World that is neither paused, hibernated nor invalid."""
+
+    def __init__(self, context: Context, raw_world: Object, *, world: World, access: LedgerAccess | None):
+        self._context = context
+        self._raw_world = raw_world
+        self._world = world
+        self._access = access
+        self._store = ModuleStore(context.kube, metadata_of(raw_world))
+        self._sources: dict[str, str] = {}
+
+    async def run(self, resources: Sequence[Object]) -> ModulesOutcome:
+        """Deactivate the modules whose resource is gone, deploy the others, and clean up."""
+        await self._store.load()
+        owners: dict[str, str] = {}
+        for raw in sorted(resources, key=lambda raw: (raw["metadata"]["creationTimestamp"], name_of(raw))):
+            owners.setdefault(_module_id_of(raw), name_of(raw))
+        deleted_ids = [module_id for module_id in self._store.recorded_ids if module_id not in owners]
+        delays = [await self._isolate(self._remove(module_id)) for module_id in deleted_ids]
+        delays += [await self._isolate(self._reconcile(raw, owners[_module_id_of(raw)]), raw) for raw in resources]
+        await self._store.delete_unused()
+        return ModulesOutcome(requeue_seconds=min(filter(None, delays), default=None), sources=self._sources)
+
+    async def _isolate(self, work: Awaitable[float | None], raw: Object | None = None) -> float | None:
+        """Run the work for one module and return its requeue delay. Report a failure in the status of ``raw``."""
+        try:
+            return await work
+        except NotLeading:
+            raise
+        except Exception as error:
+            is_internal = not isinstance(error, AgentWorldError)
+            log.warning("%s: failed to reconcile a module: %s", self, describe_error(error), exc_info=is_internal)
+            failure = _describe_failure(error)
+        if raw is not None:
+            try:
+                await report_module(self._context, raw, failure)
+            except KubernetesError as error:
+                log.warning("%s: failed to write the status of WorldModule %s: %s", self, name_of(raw), error)
+        return RETRY_SECONDS
+
+    def __str__(self) -> str:
+        return f"world {self._world.metadata.namespace}/{self._world.name}"
+
+    async def _reconcile(self, raw: Object, owner: str) -> float | None:
+        """Build and deploy one WorldModule, write its status, and return its requeue delay."""
+        build = await self._prepare_build(raw, owner)
+        if isinstance(build, Blocked):
+            await report_module(self._context, raw, build)
+            return None
+        built = await build.advance()
+        if isinstance(built, Blocked):
+            await report_module(self._context, raw, built)
+            return _requeue_seconds(built)
+        deploy = functools.partial(
+            deploy_module,
+            module=built,
+            manual=build.module.spec.approval == MANUAL,
+            revision=build.source_hash + build.module.metadata.annotations.get(REAPPLY_ANNOTATION, ""),
+        )
+        outcome = await self._run_on_ledger(built.module_id, deploy)
+        download = ""
+        if isinstance(outcome, Deployment) and outcome.needs_download:
+            download = await self._offer_download(built)
+        await report_module(self._context, raw, outcome, source_hash=build.source_hash, download=download)
+        return _requeue_seconds(outcome)
+
+    async def _prepare_build(self, raw: Object, owner: str) -> ModuleBuild | Blocked:
+        """Validate a WorldModule and read its source. ``owner`` names the oldest resource for the same module."""
+        try:
+            module = parse_manifest(raw)
+        except InvalidManifest as error:
+            return Blocked(reason=reasons.INVALID_SPEC, message=str(error), stalled=True)
+        assert isinstance(module, WorldModule)
+        if owner != module.name:
+            message = f"WorldModule {owner} already manages module {module.spec.module_id}. Delete one of the two"
+            return Blocked(reason=reasons.DUPLICATE_MODULE, message=message, stalled=True)
+        name, entry = module.spec.source.config_map_ref.name, module.spec.source.entry
+        config_map = await self._context.kube.get("ConfigMap", module.metadata.namespace, name)
+        # If modules share a ConfigMap that changes between their turns, the older version triggers another reconcile.
+        self._sources.setdefault(name, _version_of(config_map))
+        if config_map is None:
+            message = (
+                f"ConfigMap {name} does not exist. Create it, or correct spec.source.configMapRef.name. If kustomize"
+                " adds a hash to its name, declare this field in a nameReference configuration"
+            )
+            return Blocked(reason=reasons.SOURCE_MISSING, message=message)
+        files = files_of(config_map)
+        if entry not in files:
+            keys = listing(sorted(files)) if files else "none"
+            message = f"ConfigMap {name} has no key {entry} (its keys: {keys}). Add it, or correct spec.source.entry"
+            return Blocked(reason=reasons.SOURCE_MISSING, message=message, stalled=True)
+        return ModuleBuild(
+            context=self._context,
+            store=self._store,
+            world=self._world,
+            module=module,
+            files=files,
+            source_hash=source_hash(files, entry, module.spec.parameters),
+        )
+
+    async def _run_on_ledger(self, module_id: str, step: Callable[..., Awaitable[Deployment]]) -> Deployment | Blocked:
+        """Call a deployment step with a node client, the governance keys and the module's checkpoint."""
+        access, world = self._access, self._world.name
+        client = None if access is None else await connect_to_ledger(self._context, access)
+        if access is None or client is None:
+            message = f"waiting for a voting validator of World {world}; see its conditions"
+            return Blocked(reason=reasons.WORLD_NOT_READY, message=message)
+
+        async def save(checkpoint: str) -> None:
+            await self._store.update_record(module_id, genesis_hash=access.genesis_hash, checkpoint=checkpoint)
+
+        record = self._store.record(module_id)
+        checkpoint = record.checkpoint if record.genesis_hash == access.genesis_hash else ""
+        await save(checkpoint)  # from here on, deleting the resource deactivates the module
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
+                return await step(client, signers=access.signers, checkpoint=checkpoint, save=save)
+        except TimeoutError:
+            message = f"World {world} did not commit the change within {STEP_TIMEOUT_SECONDS:g} s; see its conditions"
+            return Blocked(reason=reasons.WORLD_NOT_READY, message=message)
+
+    async def _offer_download(self, built: BuiltModule) -> str:
+        """Store a built module for the holders of offline keys, and return the command that fetches it."""
+        world, files = self._world.metadata, download_files(built)
+        name = f"{world.name}.built.{built.module_id}.{digest_of(self._store.record(built.module_id).build)}"
+        await self._store.ensure(files_config_map(module_metadata(world, name, built.module_id), files))
+        get = f"kubectl get configmap {name} -n {world.namespace}"
+        paths = {file: file.replace(".", r"\.") for file in files}
+        return " && ".join(f"{get} -o 'jsonpath={{.binaryData.{paths[file]}}}' | base64 -d > {file}" for file in files)
+
+    async def _remove(self, module_id: str) -> float | None:
+        """Deactivate a module whose WorldModule has been deleted, and then delete its record."""
+        record, access = self._store.record(module_id), self._access
+        is_other_world = access is not None and access.genesis_hash not in ("", record.genesis_hash)
+        if not record.genesis_hash or is_other_world:
+            await self._store.delete_record(module_id)  # the resource has deployed nothing to this world
+            return None
+        outcome = await self._run_on_ledger(module_id, functools.partial(deactivate_module, module_id=module_id))
+        state = outcome.message if isinstance(outcome, Blocked) else describe_deployment(outcome)
+        notice = f"the WorldModule of module {module_id} was deleted: {state}"
+        if isinstance(outcome, Deployment) and outcome.is_done:
+            await post_event(self._context, self._raw_world, EventRecord(reasons.INACTIVE, notice))
+            await self._store.delete_record(module_id)
+        elif notice != record.notice and outcome.reason != reasons.DEPLOYING:
+            event = EventRecord(reasons.DEACTIVATION_PENDING, notice, type=WARNING)
+            await post_event(self._context, self._raw_world, event)
+            await self._store.update_record(module_id, notice=notice)
+        return _requeue_seconds(outcome)
+
+
+def _module_id_of(raw: Object) -> str:
+    """Return the module id of a WorldModule without parsing it, so that an invalid one does not count as deleted."""
+    return str(raw["spec"].get("moduleId") or name_of(raw))
+
+
+def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:
+    """Return the delay until a module's next turn. A finished one needs none, because new blocks cause a reconcile."""
+    if isinstance(outcome, Deployment) and outcome.is_done:
+        return None
+    return FOLLOW_UP_SECONDS if outcome.reason in (reasons.BUILDING, reasons.DEPLOYING) else RETRY_SECONDS
+
+
+def _describe_failure(error: Exception) -> Blocked:
+    """Return the state of a module whose reconcile has raised."""
+    if isinstance(error, AlreadyExists):
+        message = f"{error}. If this persists, delete that object"
+        return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
+    if isinstance(error, KubernetesError) and error.is_rejection:
+        message = f"{error}. Check the namespace's quota and admission policies. The operator retries automatically"
+        return Blocked(reason=reasons.OBJECTS_REFUSED, message=message, stalled=True)
+    message = f"{describe_error(error)}. The operator retries automatically"
+    return Blocked(reason=reasons.RECONCILE_FAILED, message=message, stalled=not isinstance(error, AgentWorldError))
