@@ -33,11 +33,12 @@ TESTED_ELSEWHERE = (
     "observers.service.peerPort",
     "paused",
     "restore",
+    "trust",
     "updateStrategy",
 )
 """Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
-SKIPPED_WHILE_RUNNING = ("governance.threshold", "observers.service.peerPort", "restore", "updateStrategy")
+SKIPPED_WHILE_RUNNING = ("governance.threshold", "observers.service.peerPort", "restore", "trust", "updateStrategy")
 """The fields that the test of a running World skips, for the same reason."""
 
 IMAGE = Image(reference="node:1")

@@ -18,9 +18,11 @@ from agentworld_core.planning.topology import build_node_settings, plan_world
 from tests.unit.core.manifests.samples import world
 
 SECTIONS = [name for name in fields_of(NodeSettings) if name in fields_of(WorldSpec)]
-TEXTS = ("abc", "https://a.example", "24h", "2m", "9s", "1s", "9Gi", "90Gi")
+TEXTS = ("abc", "https://a.example", "24h", "2m", "9s", "1s", "9Gi", "90Gi", "/abc")
 # Fields that are valid only together with others in their section.
 REQUIRED_WITH = {"storage.pruneToBucket": {"objectStore": {"bucket": "worlds", "secretRef": {"name": "s3"}}}}
+# Fields that are valid only together with a sibling, by the end of their path.
+SIBLINGS = {".volumes[].name": {"emptyDir": {}}, ".volumeMounts": {"volumes": [{"name": "abc", "emptyDir": {}}]}}
 
 
 def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
@@ -34,7 +36,8 @@ def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
         needed = [name for name, field in fields.items() if field.default is dataclasses.MISSING]
         others = {name: next(values(fields[name].check, ""))[1] for name in needed}
         for name, field in fields.items():
-            yield from ((at, {**others, name: value}) for at, value in values(field.check, f"{path}.{name}"))
+            siblings = others | next((item for end, item in SIBLINGS.items() if f"{path}.{name}".endswith(end)), {})
+            yield from ((at, {**siblings, name: value}) for at, value in values(field.check, f"{path}.{name}"))
         if not fields:
             yield path, {}
     elif schema["type"] == "array" and check.nested:

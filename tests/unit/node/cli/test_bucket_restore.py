@@ -15,7 +15,8 @@ SECRET = {"kind": "Secret", "metadata": {"name": "s3"}, "stringData": {"accessKe
 def _no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN", "REGION", "DEFAULT_REGION", "ENDPOINT_URL"):
         monkeypatch.delenv(f"AWS_{name}", raising=False)
-    monkeypatch.delenv("AWS_ENDPOINT_URL_S3", raising=False)
+    for name in ("ENDPOINT_URL_S3", "ROLE_ARN", "WEB_IDENTITY_TOKEN_FILE", "CA_BUNDLE"):
+        monkeypatch.delenv(f"AWS_{name}", raising=False)
 
 
 @pytest.mark.parametrize("folder", ["my backups/größe", "my%20backups/gr%C3%B6%C3%9Fe"])
