@@ -14,7 +14,7 @@ commonLabels: {}
 # exist when you install or upgrade the chart.
 watchNamespaces: []
 
-# -- The CustomResourceDefinitions (CRDs) of World, Validator and MembershipKey.
+# -- The CustomResourceDefinitions (CRDs) of World, Validator, MembershipKey and WorldModule.
 crds:
   # -- Install the CRDs, and upgrade them with `helm upgrade`. If false, run `kubectl apply -f crds/` yourself.
   enabled: true
@@ -134,7 +134,7 @@ rbac:
   # the operator grants that permission to the nodes.
   create: true
   # -- Add permissions for the custom resources to the built-in roles: `view` can read them, `edit` can also manage
-  # Worlds and Validators, and only `admin` can change MembershipKeys.
+  # Worlds and Validators, and only `admin` can change MembershipKeys and WorldModules.
   aggregate: true
 
 # -- The NetworkPolicy of the operator, and settings for the policies that the operator creates for each World. They

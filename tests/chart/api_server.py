@@ -183,7 +183,7 @@ def plural(kind: str) -> str:
 
 
 def install_definitions(api: ApiServer) -> None:
-    """Apply our three CRDs and wait until the API server serves them."""
+    """Apply our CRDs and wait until the API server serves them."""
     for kind in FILES:
         definition = crd(kind)
         answer = api.apply(f"{DEFINITIONS}/{definition['metadata']['name']}", definition)

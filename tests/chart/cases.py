@@ -395,7 +395,25 @@ POD_INPUTS = [
          Rule("etc/agentworld")),
 ]  # fmt: skip
 
-CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS, *POD_INPUTS]
+
+def module(name: str = "town", entry: str = "town.py", **spec: Any) -> dict[str, Any]:
+    source = {"configMapRef": {"name": "town-src"}, "entry": entry}
+    return resource("WorldModule", name, {"world": "aurora", "source": source, **spec}, None)
+
+
+MODULES = [
+    Case("module with parameters", module(parameters={"TAX": 20, "OPEN": True, "GOODS": ["a"], "PRICES": {"a": 1}})),
+    Case("module is edited", module(entry="town.wasm", approval="Manual"), before=module()),
+    Case("module id is spelled out", module(moduleId="town"), before=module()),
+    Case("module id changes", module(moduleId="lake"), Rule("spec.moduleId"), before=module()),
+    Case("module moves", module(world="other"), immutable("spec.world"), before=module()),
+    Case("module with a dot", module("a.b"), Rule("metadata.name.matches")),
+    Case("module in a directory", module(entry="../town.py"), format_of("spec.source.entry")),
+    Case("module without a ConfigMap", module(source={"entry": "town.py"}), "spec.source.configMapRef"),
+    Case("unknown approval", module(approval="manual"), "spec.approval"),
+]
+
+CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *FORMATS, *POD_INPUTS]
 
 # The largest objects that the schema allows. They must fit the runtime CEL cost budget and the object size limit.
 LARGEST = [

@@ -15,7 +15,7 @@ import jsonschema  # type: ignore[import-untyped]
 import yaml
 
 ROOT = Path(__file__).parents[2]
-FILES = {"World": "world.yaml", "Validator": "validator.yaml", "MembershipKey": "membershipkey.yaml"}
+FILES = {kind: f"{kind.lower()}.yaml" for kind in ("World", "Validator", "MembershipKey", "WorldModule")}
 
 
 @cache

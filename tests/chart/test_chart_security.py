@@ -127,7 +127,7 @@ def test_roles_have_no_wildcards_or_escalation_paths(render: Render, values: str
     for name, rule in every_rule(render, values):
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
         assert not {"escalate", "bind", "impersonate"} & set(rule["verbs"]), name
-        assert not {"pods/exec", "pods/attach", "pods/portforward", "pods/log", "nodes"} & set(rule["resources"]), name
+        assert not {"pods/exec", "pods/attach", "pods/portforward", "nodes"} & set(rule["resources"]), name
         assert "nonResourceURLs" not in rule, name
 
 
@@ -145,6 +145,9 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("agentworld.dev", "worlds/finalizers", "update"),
         ("agentworld.dev", "validators", "get list watch create patch delete"),
         ("agentworld.dev", "membershipkeys", "get list watch create patch delete"),
+        ("agentworld.dev", "worldmodules", "get list watch"),
+        ("agentworld.dev", "worldmodules/status", "get patch"),
+        ("", "pods/log", "get"),
         ("", "pods", "get list watch create patch delete"),
         ("", "persistentvolumeclaims", "get list watch create patch delete"),
         ("", "secrets", "get list watch create patch delete"),
@@ -196,8 +199,9 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
         assert verbs(granted["view"], "agentworld.dev", plural) == {"get", "list", "watch"}
     assert "create" in verbs(granted["edit"], "agentworld.dev", "worlds")
     assert "patch" in verbs(granted["edit"], "agentworld.dev", "worlds/scale")
-    assert verbs(granted["edit"], "agentworld.dev", "membershipkeys") == set()
-    assert "patch" in verbs(granted["admin"], "agentworld.dev", "membershipkeys")
+    for plural in ("membershipkeys", "worldmodules"):
+        assert verbs(granted["edit"], "agentworld.dev", plural) == set()
+        assert "patch" in verbs(granted["admin"], "agentworld.dev", plural)
     written = {verb for rules in granted.values() for rule in rules for verb in rule["verbs"] if "/status" in str(rule)}
     assert written == {"get", "list", "watch"}
 

@@ -211,7 +211,7 @@ class Namespace:
         """Return diagnostics for a failed test: objects, conditions, recent Events and the operator's log."""
         parts = []
         sources = (
-            partial(self.kubectl, "get", "aw,awv,awk,pods,leases", "-o", "wide"),
+            partial(self.kubectl, "get", "agentworld,pods,leases", "-o", "wide"),
             self._conditions,
             lambda: self.kubectl("get", "events", "--sort-by=.lastTimestamp")[-4_000:],
             self.cluster.operator_logs,
@@ -226,7 +226,7 @@ class Namespace:
     def _conditions(self) -> str:
         """Return a line for each condition whose reason is not AsExpected, and for each key in a status."""
         lines = []
-        for resource in self.find("aw,awv,awk"):
+        for resource in self.find("agentworld"):
             name, status = f"{resource['kind']} {resource['metadata']['name']}", resource.get("status") or {}
             rows = [row for row in status.get("conditions", []) if row["reason"] != "AsExpected"]
             lines += [f"{name}: {row['type']} {row['status']} {row['reason']}: {row['message']}" for row in rows]

@@ -31,10 +31,11 @@ KINDS = {
         "worlds": "World",
         "validators": "Validator",
         "membershipkeys": "MembershipKey",
+        "worldmodules": "WorldModule",
     },
 }
 
-WATCHED = ("pods", "leases", "worlds", "validators", "membershipkeys")
+WATCHED = ("pods", "leases", "worlds", "validators", "membershipkeys", "worldmodules")
 
 
 class ApiServer:

@@ -80,12 +80,15 @@ class ModuleBuild:
         phase = (pod.get("status") or {}).get("phase")
         if phase == "Succeeded":
             return await self._collect(pod)
-        # Kubernetes enforces the deadline only for a pod that has been scheduled.
-        age_ms = self.context.now_ms() - milliseconds_of(pod["metadata"].get("creationTimestamp"))
-        if phase == "Failed" or age_ms > build_pod.DEADLINE_SECONDS * 1000:
+        if phase == "Failed" or self._is_overdue(pod):
             return await self._record_failure(pod, build_pod.describe_failure(self.world, pod), retry=True)
         self.store.keep(name_of(pod))
         return build_pod.describe_progress(self.world, pod)
+
+    def _is_overdue(self, pod: Object) -> bool:
+        """Return whether a pod has passed its deadline, which Kubernetes enforces only once the pod is scheduled."""
+        age_ms = self.context.now_ms() - milliseconds_of(pod["metadata"].get("creationTimestamp"))
+        return age_ms > build_pod.DEADLINE_SECONDS * 1000
 
     async def _start(self, desired: Object) -> Blocked:
         if len([pod for pod in self.store.pods.values() if not is_deleting(pod)]) >= MAX_BUILDS:
@@ -106,7 +109,11 @@ class ModuleBuild:
                 self.world.metadata.namespace, name_of(pod), container=build_pod.CONTAINER, limit=MAX_OUTPUT_BYTES
             )
         except KubernetesError as error:
-            return await self._record_failure(pod, f"failed to read the log of the build pod: {error}", retry=True)
+            message = f"failed to read the log of the build pod: {error}"
+            if error.is_rejection or self._is_overdue(pod):
+                return await self._record_failure(pod, message, retry=True)
+            self.store.keep(name_of(pod))
+            return Blocked(reason=reasons.BUILDING, message=message)
         try:
             built = decode_build_output(output, self._module_id)
         except BuildFailed as error:

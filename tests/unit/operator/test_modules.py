@@ -1,0 +1,420 @@
+"""Tests of the WorldModule reconcile, with a fake kubelet and a fake ledger.
+
+The governance steps are tested against a real node in tests/unit/control/test_module_deployment.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from typing import Any
+
+import pytest
+
+from agentworld_client.util.clock import timestamp
+from agentworld_control.modules.build import BuildFailed, BuiltModule, encode_build_output
+from agentworld_control.modules.plan import Deployment
+from agentworld_core.hashing import content_id
+from agentworld_operator.controller import Controller
+from agentworld_operator.errors import KubernetesError, NotLeading
+from agentworld_operator.fence import check_fence
+from agentworld_operator.modules import build, reconcile
+from agentworld_operator.modules.store import MODULE_LABEL
+from agentworld_operator.resources.objects import files_of
+from tests.counter import CODE, MANIFEST
+from tests.unit.node.running import eventually
+from tests.unit.operator import test_objects
+from tests.unit.operator.fake_kube import Killed, Object
+from tests.unit.operator.harness import running
+from tests.unit.operator.test_tenants import started
+
+RECORD = "Secret aurora.module.town"
+
+
+class Cluster:
+    """A running World without gateways. A built module is the counter, followed by the text of its source."""
+
+    async def start(self) -> None:
+        self.harness = await running(1, gateway={"replicas": 0})
+        await self.harness.once()
+        self.kube = self.harness.kube
+        self.kube.read_log = self._read_log
+        self.active: dict[str, str] = {}
+        self.calls: list[dict[str, Any]] = []
+        self.obstacles: dict[str, Any] = {}
+        """By module id: a Deployment to return, an exception to raise, or an Event to wait for."""
+        self.pod_status: Object = {"phase": "Succeeded"}
+        self.write_source("one")
+        self.apply()
+
+    def apply(self, name: str = "town", source: str = "src", **spec: Any) -> None:
+        files = {"configMapRef": {"name": source}, "entry": "town.py"}
+        self.harness.apply("WorldModule", name, world="aurora", source=files, **spec)
+
+    def write_source(self, text: str, name: str = "src") -> None:
+        if name not in self.kube.names("ConfigMap"):
+            self.kube.put({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "default"}})
+        self.kube.merge("ConfigMap", name, {"data": {"town.py": text}})
+
+    async def _read_log(self, _namespace: str, pod: str, **_options: Any) -> bytes:
+        snapshot = self.kube.read("ConfigMap", pod)
+        source, module_id = files_of(snapshot)["town.py"], snapshot["metadata"]["labels"][MODULE_LABEL]
+        if source == b"garbage":
+            return b"\xff\x00"
+        if source == b"broken":
+            return encode_build_output(BuildFailed("town.py:3: invalid syntax")).encode()
+        manifest = {**MANIFEST, "module_id": module_id, "wasm_hash": content_id(CODE + source)}
+        return encode_build_output(BuiltModule(CODE + source, manifest)).encode()
+
+    async def step(self, _client: Any, module: Any = None, module_id: str = "", **options: Any) -> Deployment:
+        """Stand in for both deploy_module and deactivate_module."""
+        module_id = module_id or module.module_id
+        self.calls.append(options)
+        await options["save"](options.get("revision", "inactive"))
+        match self.obstacles.get(module_id):
+            case Deployment() as state:
+                return state
+            case Exception() as error:
+                raise error
+            case asyncio.Event() as event:
+                await event.wait()
+        check_fence()
+        if module is None:
+            self.active.pop(module_id, None)
+            return Deployment(reason="Inactive", module_id=module_id)
+        self.active[module_id] = version = module.code.removeprefix(CODE).decode()
+        return Deployment(reason="Active", module_id=module_id, version=version, since_height=7, for_clients=("a", "b"))
+
+    def objects(self, kind: str = "") -> list[str]:
+        """Return the objects of all modules as ``Kind name``, or the names of one kind."""
+        keys = [key for key, obj in self.kube.objects.items() if MODULE_LABEL in obj["metadata"].get("labels", {})]
+        return [name if kind else f"{found} {name}" for found, _, name in keys if kind in ("", found)]
+
+    def run_pods(self) -> None:
+        for name in self.objects("Pod"):
+            self.kube.merge("Pod", name, {"status": self.pod_status})
+
+    async def once(self) -> None:
+        harness = self.harness
+        self.kube.time = timestamp(harness.now_ms)
+        try:
+            await reconcile.reconcile_modules(
+                harness.context, "default", world_name="aurora", access=harness.outcome.ledger
+            )
+        except Killed:
+            harness.restart()
+        self.run_pods()
+
+    async def settle(self) -> None:
+        """Reconcile until a pass writes nothing."""
+        for _ in range(10):
+            before = len(self.kube.writes)
+            await self.once()
+            if len(self.kube.writes) == before:
+                return
+        raise AssertionError(f"not settled: {self.kube.writes[-5:]}")
+
+    def state(self, name: str = "town") -> str:
+        """Return the type and reason of the conditions that are True."""
+        rows = self.harness.status("WorldModule", name).get("conditions", [])
+        return ", ".join(f"{row['type']} {row['reason']}" for row in rows if row["status"] == "True")
+
+    @property
+    def message(self) -> str:
+        return self.harness.message("WorldModule", "town", "Ready")
+
+    @property
+    def builds(self) -> int:
+        return len([write for write in self.kube.writes if write.startswith("create Pod aurora.build")])
+
+    def fail_lists(self, status: int) -> None:
+        find = self.kube.find
+
+        async def failing(kind: str, *arguments: Any, **options: Any) -> Any:
+            if kind == "WorldModule":
+                raise KubernetesError("no", status=status)
+            return await find(kind, *arguments, **options)
+
+        self.kube.find = failing
+
+
+@pytest.fixture
+async def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    created = Cluster()
+    monkeypatch.setattr(reconcile, "deploy_module", created.step)
+    monkeypatch.setattr(reconcile, "deactivate_module", created.step)
+    await created.start()
+    return created
+
+
+async def test_a_module_is_built_once_and_deployed_with_the_governance_key(cluster: Cluster) -> None:
+    await cluster.once()
+    assert cluster.state() == "Reconciling Building"
+    await cluster.settle()
+    cluster.harness.image = "node:2"
+    cluster.harness.restart()
+    await cluster.settle()
+    assert (cluster.state(), cluster.builds, cluster.objects()) == ("Ready Active", 1, [RECORD])
+    status, call = cluster.harness.status("WorldModule", "town"), cluster.calls[-1]
+    assert status["summary"] == {"sourceHash": status["sourceHash"][:12], "forClients": "a (+1 more)"}
+    assert [key.key_id for key in call["signers"]] == [key.key_id for key in cluster.harness.nodes.chain[-1].governance]
+    assert call["checkpoint"] == call["revision"] == status["sourceHash"]
+    assert cluster.harness.events().count("Active: town one is active since height 7") == 1
+
+
+async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.write_source("one", "src-5f7h")
+    cluster.apply(source="src-5f7h", approval="Manual", metadata={"annotations": {"agentworld.dev/reapply": "now"}})
+    await cluster.settle()
+    assert (cluster.builds, cluster.calls[-1]["manual"], cluster.calls[-1]["revision"][-3:]) == (1, True, "now")
+    cluster.apply(parameters={"TAX": 20})
+    await cluster.settle()
+    assert cluster.builds == 2
+
+
+async def test_a_broken_edit_keeps_the_rules_and_is_built_once(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.write_source("broken")
+    await cluster.settle()
+    cluster.harness.now_ms += 10 * build.RETRY_MS
+    await cluster.settle()
+    assert (cluster.state(), cluster.message) == ("Stalled BuildFailed", "town.py:3: invalid syntax")
+    assert cluster.harness.status("WorldModule", "town")["version"] == cluster.active["town"] == "one"
+    cluster.write_source("one")
+    await cluster.settle()
+    assert (cluster.state(), cluster.builds) == ("Ready Active", 2)
+
+
+async def test_the_build_pod_is_restricted_and_has_no_credentials(cluster: Cluster) -> None:
+    template = {"env": [{"name": "TOKEN", "value": "x"}], "resources": {"requests": {"memory": "2Gi"}}}
+    cluster.harness.apply("World", "aurora", validators={"template": {**template, "nodeSelector": {"pool": "a"}}})
+    await cluster.once()
+    (name,) = cluster.objects("Pod")
+    pod, policy = cluster.kube.read("Pod", name), cluster.kube.read("NetworkPolicy", "aurora.build")["spec"]
+    spec = pod["spec"]
+    test_objects.test_pods_meet_the_restricted_pod_security_standard(name, spec)
+    assert (spec["automountServiceAccountToken"], spec["nodeSelector"]) == (False, {"pool": "a"})
+    assert [volume["name"] for volume in spec["volumes"]] == ["source", "tmp"]
+    assert "TOKEN" not in str(spec)
+    assert spec["containers"][0]["resources"]["limits"] == {"cpu": "1", "memory": "2Gi"}
+    assert policy.keys() == {"podSelector", "policyTypes"}
+    assert policy["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    assert "agentworld.dev/world" not in pod["metadata"]["labels"]
+    assert cluster.kube.read("ConfigMap", name)["immutable"]
+
+
+def terminated(**state: Any) -> Object:
+    return {"phase": "Failed", "containerStatuses": [{"name": "build", "state": {"terminated": state}}]}
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        (terminated(exitCode=2), "node:1 is too old"),
+        (terminated(exitCode=137, reason="OOMKilled"), "limits.memory in spec.validators.template"),
+        ({"phase": "Failed", "reason": "Evicted", "message": "low on disk"}, "low on disk"),
+        ({"phase": "Pending"}, "did not finish"),
+        ({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable", "message": "full"}]}, "scheduled: full"),
+    ],
+)
+async def test_a_failed_pod_is_reported_deleted_and_retried(cluster: Cluster, status: Object, expected: str) -> None:
+    cluster.pod_status = status
+    await cluster.once()
+    cluster.harness.now_ms += 301_000
+    await cluster.settle()
+    assert (cluster.state(), cluster.builds, cluster.objects()) == ("Stalled BuildFailed", 1, [RECORD])
+    assert expected in cluster.message
+    cluster.pod_status = {"phase": "Succeeded"}
+    cluster.harness.now_ms += build.RETRY_MS
+    await cluster.settle()
+    assert cluster.state() == "Ready Active"
+
+
+async def test_an_unreadable_log_is_read_again_without_another_build(cluster: Cluster) -> None:
+    async def unavailable(*_arguments: Any, **_options: Any) -> bytes:
+        raise KubernetesError("no route to the kubelet", status=500)
+
+    read_log, cluster.kube.read_log = cluster.kube.read_log, unavailable
+    await cluster.settle()
+    assert cluster.state() == "Reconciling Building"
+    cluster.kube.read_log = read_log
+    await cluster.settle()
+    assert (cluster.state(), cluster.builds) == ("Ready Active", 1)
+
+
+@pytest.mark.parametrize(("source", "expected"), [("garbage", "without a result"), ("one", "the limit is 10")])
+async def test_unusable_output_is_not_deployed(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, source: str, expected: str
+) -> None:
+    monkeypatch.setattr(build, "MAX_STORED_BYTES", 10)
+    cluster.write_source(source)
+    await cluster.settle()
+    assert (cluster.state(), cluster.calls) == ("Stalled BuildFailed", [])
+    assert expected in cluster.message
+
+
+async def test_a_quota_refusal_is_reported_until_it_ends(cluster: Cluster) -> None:
+    await cluster.once()
+    (name,) = cluster.objects("Pod")
+    cluster.kube.remove("Pod", name)
+    cluster.kube.forbidden = [f"create Pod {name}"]
+    await cluster.once()
+    assert cluster.state() == "Stalled ObjectsRefused"
+    cluster.kube.forbidden = []
+    await cluster.settle()
+    assert cluster.state() == "Ready Active"
+
+
+async def test_builds_are_limited_and_superseded_ones_are_dropped(cluster: Cluster) -> None:
+    cluster.apply("lake")
+    cluster.apply("mill")
+    await cluster.once()
+    assert len(cluster.objects("Pod")) == build.MAX_BUILDS
+    cluster.write_source("two")
+    await cluster.settle()
+    assert cluster.active == dict.fromkeys(["lake", "mill", "town"], "two")
+    assert len({call["revision"] for call in cluster.calls}) == 1
+    assert cluster.objects("Pod") == cluster.objects("ConfigMap") == []
+
+
+async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.kube.merge("ConfigMap", "src", {"data": None})
+    await cluster.settle()
+    assert cluster.state() == "Stalled SourceMissing"
+    cluster.kube.remove("ConfigMap", "src")
+    await cluster.settle()
+    assert cluster.state() == "Reconciling SourceMissing"
+    cluster.apply(fromTheFuture=True)
+    await cluster.settle()
+    assert (cluster.state(), cluster.active) == ("Stalled InvalidSpec", {"town": "one"})
+
+
+async def test_the_older_of_two_resources_wins_and_hands_over_without_deactivation(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.apply("another", moduleId="town")
+    await cluster.settle()
+    assert (cluster.state(), cluster.state("another")) == ("Ready Active", "Stalled DuplicateModule")
+    cluster.kube.remove("WorldModule", "town")
+    await cluster.settle()
+    assert (cluster.state("another"), cluster.harness.events("Inactive")) == ("Ready Active", [])
+
+
+@pytest.mark.parametrize(
+    ("spec", "state"), [({"paused": True}, ""), ({"hibernated": True}, ""), ({"unknown": 1}, "Stalled InvalidSpec")]
+)
+async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster: Cluster, spec: Object, state: str) -> None:
+    cluster.harness.apply("World", "aurora", **spec)
+    await cluster.settle()
+    assert (cluster.state(), cluster.objects()) == (state, [])
+    assert cluster.harness.status("WorldModule", "town")["observedGeneration"] == 1
+
+
+async def test_a_module_is_not_ready_without_its_world(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.harness.nodes.unreachable = ["aurora-0"]
+    await cluster.settle()
+    assert cluster.state() == "Reconciling WorldNotReady"
+    cluster.kube.remove("World", "aurora")
+    await cluster.settle()
+    assert (cluster.state(), cluster.objects()) == ("Reconciling WorldMissing", [])
+
+
+async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_deletion(cluster: Cluster) -> None:
+    cluster.obstacles["town"] = Deployment(reason="SignaturesMissing", module_id="town", needs_download=True)
+    await cluster.settle()
+    (name,) = cluster.objects("ConfigMap")
+    assert files_of(cluster.kube.read("ConfigMap", name))["town.wasm"] == CODE + b"one"
+    assert f"kubectl get configmap {name}" in cluster.message
+    cluster.kube.remove("WorldModule", "town")
+    await cluster.settle()
+    assert (len(cluster.harness.events("DeactivationPending")), cluster.objects()) == (1, [RECORD])
+
+
+async def test_deleting_a_resource_that_never_built_deactivates_nothing(cluster: Cluster) -> None:
+    cluster.write_source("broken")
+    await cluster.settle()
+    cluster.kube.remove("WorldModule", "town")
+    await cluster.settle()
+    assert (cluster.calls, cluster.objects()) == ([], [])
+
+
+async def test_the_record_of_another_world_deactivates_nothing(cluster: Cluster) -> None:
+    await cluster.settle()
+    cluster.kube.merge("Secret", "aurora.module.town", {"data": {"genesis_hash": "b3RoZXI="}})
+    cluster.kube.remove("WorldModule", "town")
+    await cluster.settle()
+    assert (cluster.active, cluster.objects()) == ({"town": "one"}, [])
+
+
+async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cluster: Cluster) -> None:
+    cluster.apply("lake")
+    cluster.obstacles["lake"] = ValueError("secret")
+    await cluster.settle()
+    assert (cluster.state("lake"), cluster.state()) == ("Stalled ReconcileFailed", "Ready Active")
+    assert "secret" not in str(cluster.harness.status("WorldModule", "lake"))
+    cluster.obstacles["lake"] = NotLeading()
+    with pytest.raises(NotLeading):
+        await cluster.once()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("before", [True, False])
+async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster: Cluster, before: bool) -> None:
+    for write in range(1, 100):
+        await cluster.start()
+        cluster.kube.kill_at, cluster.kube.kill_before = len(cluster.kube.writes) + write, before
+        for source in ("one", "two"):
+            cluster.write_source(source)
+            await cluster.settle()
+            assert (cluster.state(), cluster.active, cluster.objects()) == ("Ready Active", {"town": source}, [RECORD])
+        cluster.kube.remove("WorldModule", "town")
+        await cluster.settle()
+        assert (cluster.active, cluster.objects()) == ({}, [])
+        if cluster.kube.kill_at is not None:
+            break
+    assert 20 < write < 99
+
+
+@pytest.mark.parametrize("status", [403, 404, 500])
+async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster: Cluster, status: int) -> None:
+    await cluster.settle()
+    cluster.fail_lists(status)
+    cluster.kube.remove("Pod", "aurora-0")
+    operator = Controller(cluster.harness.context)
+    async with started(operator):
+        await eventually(lambda: operator._modules.queue.done + operator._modules.queue.failed > 0)
+    assert "aurora-0" in cluster.kube.names("Pod")
+    assert (operator.readiness_error(), cluster.active, cluster.objects()) == (None, {"town": "one"}, [RECORD])
+    assert ("WorldModule" in operator.scopes[None].kinds) == (status == 500)
+
+
+async def test_the_controller_notices_an_edit_of_the_source_without_an_event(cluster: Cluster) -> None:
+    await cluster.settle()
+    operator = Controller(cluster.harness.context)
+    async with started(operator):
+        await eventually(lambda: operator._modules.queue.done > 0)
+        world_reconciles = operator.queue.done
+        cluster.write_source("two")
+        await eventually(lambda: bool(cluster.objects("Pod")))
+        cluster.run_pods()
+        await eventually(lambda: cluster.active == {"town": "two"})
+        assert operator.queue.done == world_reconciles
+
+
+async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(cluster: Cluster) -> None:
+    await cluster.once()
+    cluster.obstacles["town"] = release = asyncio.Event()
+    context = cluster.harness.context
+    operator = Controller(dataclasses.replace(context, settings=dataclasses.replace(context.settings, workers=1)))
+    async with started(operator):
+        await eventually(lambda: bool(cluster.calls))
+        cluster.kube.remove("Service", "aurora-peers")
+        await operator.relist()
+        await eventually(lambda: "aurora-peers" in cluster.kube.names("Service"))
+        assert operator._modules.queue.done == 0
+        await operator.leadership.release()
+        release.set()
+        await eventually(lambda: operator._modules.queue.done > 0)
+        assert cluster.active == {}
