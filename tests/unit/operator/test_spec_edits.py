@@ -24,6 +24,7 @@ from tests.unit.core.planning.test_node_settings import REQUIRED_WITH, values
 from tests.unit.operator.harness import Harness, running
 
 TESTED_ELSEWHERE = (
+    "agentKeySecrets",
     "consensus.faultModel",
     "deletionPolicy",
     "genesis.modules",
