@@ -28,7 +28,7 @@ class FakeSupervisor:
         self.applied: list[tuple[list[str], bool]] = []
         self.stopped = False
 
-    def apply(self, given: list[LoadedManifest], *, dry_run: bool) -> ApplyResult:
+    def apply(self, given: list[LoadedManifest], *, dry_run: bool, prune: bool) -> ApplyResult:
         self.applied.append(([str(item) for item in given], dry_run))
         return ApplyResult(tuple(Outcome(*item.identity, "created") for item in given), ("look out",))
 

@@ -28,7 +28,9 @@ MAX_SHOWN_EVENTS = 6
 _STYLES = {
     "Voting": "green",
     "Serving": "green",
+    "Active": "green",
     "Failed": "red",
+    "Stalled": "red",
     "Away": "red",
     "Lagging": "yellow",
     "Waiting": "yellow",
@@ -111,7 +113,7 @@ def _without_problems(state: WorldState) -> WorldState:
     The first state is compared with this baseline, so that problems that exist from the start are reported too.
     """
     nodes = [dataclasses.replace(node, phase="Starting") if node.phase == "Failed" else node for node in state.nodes]
-    return dataclasses.replace(state, nodes=tuple(nodes), problems=())
+    return dataclasses.replace(state, nodes=tuple(nodes), problems=(), modules=())
 
 
 def headline(state: WorldState) -> str:
@@ -127,7 +129,7 @@ def headline(state: WorldState) -> str:
 
 
 def world_table(state: WorldState) -> Group:
-    """Return a world's headline with a table of its nodes, and a table of the other parties' validators if any."""
+    """Return a world's headline with tables of its nodes, the other parties' validators and its WorldModules."""
     title = Text(f"World {state.world}: {phase_text(state.phase)}, {headline(state)}", style="bold")
     rows = [
         (
@@ -150,6 +152,19 @@ def world_table(state: WorldState) -> Group:
     ]
     if others:
         tables.append(rows_text(["Other parties' nodes", "Phase", "Height", "Weight", "Address"], others))
+    modules = [
+        (
+            module.name,
+            Text(module.phase, style=_STYLES.get(module.phase, "")),
+            module.version or None,
+            module.source_hash[:12] or None,
+            module.since_height if module.version else None,
+            "" if module.phase == "Active" else module.reason,
+        )
+        for module in state.modules
+    ]
+    if modules:
+        tables.append(rows_text(["Module", "Phase", "Version", "Source", "Since height", ""], modules))
     return Group(title, *tables)
 
 
@@ -170,9 +185,12 @@ def print_world(state: WorldState) -> None:
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
     print_links(state.shared, qr_code=False)
-    for problem in state.problems:
+    for module in state.modules:
+        for change in module.for_clients:
+            console.print(f"for clients: {change}", markup=False)
+    for problem in (*state.problems, *state.describe_modules("Stalled")):
         console.print(f"[red]problem[/] {escape(problem)}")
-    for note in state.notes:
+    for note in (*state.notes, *state.describe_modules("Waiting"), *state.describe_modules("Progressing")):
         console.print(f"[yellow]note[/] {escape(note)}")
 
 

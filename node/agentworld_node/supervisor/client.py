@@ -13,7 +13,7 @@ from agentworld_node.supervisor.desired import ApplyResult, Outcome
 from agentworld_node.supervisor.lockfile import (
     SupervisorRecord,
 )
-from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests
+from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests, to_documents
 from agentworld_node.supervisor.share_links import ShareRequest
 from agentworld_node.supervisor.status import WorldState
 
@@ -34,13 +34,19 @@ class ControlClient:
         """Return the current status of the world."""
         return WorldState.from_dict(await self._request("GET", "/v1/world"))
 
-    async def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
+    async def apply(
+        self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False, prune: bool = False
+    ) -> ApplyResult:
         """Apply manifests to the running world, or only validate them with ``dry_run``, and return the outcome of each.
 
-        If any of them is invalid, raise RefusedManifests; none is applied then.
+        With ``prune``, all other WorldModules are removed. If any manifest is invalid, raise RefusedManifests; none is
+        applied then.
         """
-        documents = [{"source": item.source, "manifest": item.manifest} for item in manifests]
-        response = await self._request("POST", "/v1/apply", {"documents": documents, "dry_run": dry_run})
+        documents = [{"source": source, "manifest": document} for source, document in to_documents(manifests)]
+        body: dict[str, Any] = {"documents": documents, "dry_run": dry_run}
+        if prune:  # A supervisor of an earlier release rejects this field.
+            body["prune"] = True
+        response = await self._request("POST", "/v1/apply", body)
         return ApplyResult(tuple(Outcome(**item) for item in response["outcomes"]), tuple(response["notices"]))
 
     async def time(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -38,7 +38,7 @@ class Controllable(Protocol):
     state: WorldState
     time: TimeController
 
-    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
+    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False, prune: bool = False) -> ApplyResult:
         """Merge manifests into the desired state, or only validate them if ``dry_run`` is true."""
         ...
 
@@ -123,9 +123,9 @@ class ControlServer:
         return web.json_response(dataclasses.asdict(self._supervisor.state))
 
     async def _handle_apply(self, request: web.Request) -> web.Response:
-        documents, dry_run = _parse_apply_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
+        documents, flags = _parse_apply_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
         manifest_set = parse_documents(documents)
-        applied = self._supervisor.apply(manifest_set.manifests, dry_run=dry_run)
+        applied = self._supervisor.apply(manifest_set.manifests, **flags)
         return web.json_response(dataclasses.asdict(applied) | {"notices": [*manifest_set.notices, *applied.notices]})
 
     async def _handle_share(self, request: web.Request) -> web.Response:
@@ -150,21 +150,23 @@ class ControlServer:
         return web.json_response({"status": "stopping"}, status=202)
 
 
-def _parse_apply_request(body: object) -> tuple[list[tuple[str, object]], bool]:
-    """Validate the body of an apply request, and return its (source, manifest) pairs and its dry-run flag."""
+def _parse_apply_request(body: object) -> tuple[list[tuple[str, object]], dict[str, bool]]:
+    """Validate the body of an apply request, and return its (source, manifest) pairs and its flags."""
     if not isinstance(body, dict):
         raise InvalidField("must be an object", field="body", value=body)
     for name in body:
-        if name not in ("documents", "dry_run"):
-            raise InvalidField("is not a known field", field=name, remedy="use documents and dry_run")
-    documents, dry_run = body.get("documents"), body.get("dry_run", False)
+        if name not in ("documents", "dry_run", "prune"):
+            raise InvalidField("is not a known field", field=name, remedy="use documents, dry_run and prune")
+    documents = body.get("documents")
+    flags = {name: body.get(name, False) for name in ("dry_run", "prune")}
     if not isinstance(documents, list):
         raise InvalidField("must be a list", field="documents", value=documents)
-    if not isinstance(dry_run, bool):
-        raise InvalidField("must be true or false", field="dry_run", value=dry_run)
+    for name, value in flags.items():
+        if not isinstance(value, bool):
+            raise InvalidField("must be true or false", field=name, value=value)
     for index, item in enumerate(documents):
         if not isinstance(item, dict) or set(item) != {"source", "manifest"} or not isinstance(item["source"], str):
             raise InvalidField(
                 "must be an object with the fields 'source' and 'manifest'", field=f"documents[{index}]", value=item
             )
-    return [(item["source"], item["manifest"]) for item in documents], dry_run
+    return [(item["source"], item["manifest"]) for item in documents], flags

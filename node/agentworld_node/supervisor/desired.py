@@ -7,6 +7,7 @@ a world that could not start are therefore rejected before they are applied.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -17,26 +18,31 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import changed_fields, fields_of
 from agentworld_core.manifests.member_specs import ValidatorSpec
 from agentworld_core.manifests.pod_template import ValidatorTemplate
-from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
+from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World, WorldModule
 from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.planning.member_changes import explain_too_many_leaving
 from agentworld_core.planning.membership import FORCE_REMOVE, is_removal_forced
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
-from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests
+from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests, to_documents
 
-CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
+CREATED, CONFIGURED, UNCHANGED, PRUNED = "created", "configured", "unchanged", "pruned"
 
 
 @dataclass(frozen=True)
 class DesiredState:
-    """All manifests of one world: exactly one World, and any Validators and MembershipKeys."""
+    """All manifests of one world: exactly one World, and any Validators, MembershipKeys and WorldModules."""
 
     items: tuple[LoadedManifest, ...]
 
     def manifests(self) -> list[dict[str, Any]]:
-        """Return the manifests as the plain dictionaries that the user provided, for storing."""
-        return [item.manifest for item in self.items]
+        """Return the manifests as plain dictionaries for storing, with the ConfigMaps of the WorldModules."""
+        return [document for _, document in to_documents(self.items)]
+
+    @property
+    def modules(self) -> dict[str, LoadedManifest]:
+        """The manifests of the WorldModules, by module ID."""
+        return {item.resource.spec.module_id: item for item in self.items if isinstance(item.resource, WorldModule)}
 
     @property
     def world(self) -> World:
@@ -71,7 +77,7 @@ class DesiredState:
 
 @dataclass(frozen=True)
 class Outcome:
-    """The effect of applying one manifest: ``change`` is "created", "configured" or "unchanged", as in kubectl."""
+    """The effect of applying one manifest: ``change`` is "created", "configured", "unchanged" or "pruned"."""
 
     kind: str
     name: str
@@ -94,10 +100,12 @@ def merge_manifests(
     signing_keys: Mapping[str, str],
     directory: Directory | None = None,
     unknown_key_ids: Collection[str] = (),
+    prune: bool = False,
 ) -> tuple[DesiredState, list[Outcome]]:
     """Merge manifests into the current desired state, and return the new state and the outcome for each manifest.
 
-    Raise RefusedManifests if the result is invalid. The other arguments describe the existing world:
+    With ``prune``, the WorldModules that are not in ``manifests`` are removed. Raise RefusedManifests if the result is
+    invalid. The other arguments describe the existing world:
 
     - ``has_genesis`` is whether it has a genesis, which makes some fields immutable.
     - ``signing_keys`` maps the name of each Validator that has already signed to the MembershipKey that holds its keys.
@@ -124,6 +132,17 @@ def merge_manifests(
             change = CONFIGURED
         outcomes.append(Outcome(*item.identity, change))
         merged[item.identity] = item
+    applied = {item.identity for item in manifests}
+    sources = {item.config_map_name: item.files for item in manifests}
+    for item in [item for item in merged.values() if item.config_map_name and item.identity not in applied]:
+        files = sources.get(item.config_map_name, item.files)
+        if prune:
+            del merged[item.identity]
+            outcomes.append(Outcome(*item.identity, PRUNED))
+        elif files != item.files:  # This module shares its ConfigMap with one of the applied modules.
+            merged[item.identity] = dataclasses.replace(item, files=files)
+            outcomes.append(Outcome(*item.identity, CONFIGURED))
+    complaints += _check_modules(merged.values())
     complaints += _check_revoked(current, merged.values())
     complaints += _check_worlds(list(merged.values()))
     if complaints:
@@ -144,6 +163,33 @@ def check_installed(manifests: Sequence[LoadedManifest]) -> None:
             raise RefusedManifests(
                 [Complaint(item.source, str(item), InvalidField(notice, field="spec.network.libp2p"))]
             )
+
+
+def _check_modules(items: Iterable[LoadedManifest]) -> list[Complaint]:
+    """Return complaints about WorldModules with the same module ID, or with different sources of the same name."""
+    complaints = []
+    by_module_id: dict[str, LoadedManifest] = {}
+    by_config_map: dict[str, LoadedManifest] = {}
+    for item in items:
+        if not isinstance(item.resource, WorldModule):
+            continue
+        first = by_module_id.setdefault(item.resource.spec.module_id, item)
+        if first is not item:
+            error = InvalidField(
+                f"the module {item.resource.spec.module_id} is already managed by {first}",
+                remedy="keep only one of them in the manifests, and run `agentworld apply --prune`",
+            )
+            complaints.append(Complaint(item.source, str(item), error))
+        first = by_config_map.setdefault(item.config_map_name, item)
+        if first.files != item.files:
+            error = InvalidField(
+                f"{first} uses another directory of the same name",
+                field="spec.source.configMapRef.name",
+                value=item.config_map_name,
+                remedy="rename one of the directories",
+            )
+            complaints.append(Complaint(item.source, str(item), error))
+    return complaints
 
 
 def _check_times(item: LoadedManifest) -> list[Complaint]:
@@ -289,6 +335,7 @@ def _surplus_validator(world: World, name: str) -> Validator:
 _KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
     World: (
         "spec.image",
+        "spec.agentKeySecrets",
         "spec.validators.template",
         "spec.gateway.template",
         "spec.gateway.service.type",
@@ -300,6 +347,7 @@ _KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
     ),
     Validator: ("spec.identity", *(f"spec.{name}" for name in fields_of(ValidatorTemplate))),
     MembershipKey: ("spec.secretRef",),
+    WorldModule: (),
 }
 # The local equivalent of some of these fields, which is appended to their warning.
 _LOCAL_EQUIVALENTS = {

@@ -3,7 +3,7 @@
 All errors in all files are reported together, each with its file, object, field, value and remedy.
 
 A directory may also contain objects of other APIs, which are meant for Kubernetes. Of these, only the ConfigMaps and
-Secrets that a World refers to are read. Each of the others is skipped with a notice.
+Secrets that a World or a WorldModule refers to are read. Each of the others is skipped with a notice.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
+from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, WorldModule, parse_manifest
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
+from agentworld_node.supervisor.source_dirs import read_source_dir
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
 
@@ -72,6 +73,13 @@ class LoadedManifest:
     manifest: dict[str, Any]
     resource: Resource
     source: str = dataclasses.field(compare=False)
+    files: Mapping[str, bytes] = dataclasses.field(default_factory=dict, repr=False)
+    """For a WorldModule, the entries of the ConfigMap with its source."""
+
+    @property
+    def config_map_name(self) -> str:
+        """The name of the ConfigMap with a WorldModule's source. It is empty for the other kinds."""
+        return self.resource.spec.source.config_map_ref.name if isinstance(self.resource, WorldModule) else ""
 
     @property
     def identity(self) -> tuple[str, str]:
@@ -144,6 +152,21 @@ def documents_in(paths: Iterable[Path]) -> list[tuple[str, object]]:
     return documents
 
 
+def to_documents(manifests: Sequence[LoadedManifest]) -> list[tuple[str, dict[str, Any]]]:
+    """Return the (source file, document) pairs from which ``parse_documents`` rebuilds these manifests.
+
+    They include one ConfigMap for each source of a WorldModule.
+    """
+    modules = {item.config_map_name: item for item in manifests if item.config_map_name}
+    config_maps = [(item.source, _build_config_map(name, item.files)) for name, item in modules.items()]
+    return [*((item.source, item.manifest) for item in manifests), *config_maps]
+
+
+def _build_config_map(name: str, files: Mapping[str, bytes]) -> dict[str, Any]:
+    entries = {key: base64.b64encode(content).decode() for key, content in files.items()}
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "binaryData": entries}
+
+
 def secret_entries(document: object) -> dict[str, bytes]:
     """Return the decoded entries of a Secret's manifest, or an empty dictionary for any other document."""
     if not isinstance(document, dict) or document.get("kind") != "Secret":
@@ -164,7 +187,7 @@ def ca_bundle_in(document: object, world: World) -> str:
 
 
 def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> ManifestSet:
-    """Parse (source file, document) pairs into manifests, and collect the ConfigMaps and Secrets that a World needs.
+    """Parse (source file, document) pairs into manifests, and collect the ConfigMaps and Secrets that they need.
 
     Raise RefusedManifests if there are errors. Earlier errors can be passed in ``complaints`` to be reported with them.
     """
@@ -194,10 +217,38 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
         manifests[item.identity] = item
     worlds = [item.resource for item in manifests.values() if isinstance(item.resource, World)]
     secrets, others = _extract_secrets(foreign, worlds, all_complaints)
-    config_maps, notices = _extract_config_maps(others, worlds, all_complaints)
+    items = [_attach_source(item, others, all_complaints) for item in manifests.values()]
+    sources = [f"ConfigMap {item.config_map_name}" for item in items if item.config_map_name]
+    config_maps, notices = _extract_config_maps(others, worlds, all_complaints, used=sources)
     if all_complaints:
         raise RefusedManifests(all_complaints)
-    return ManifestSet(tuple(manifests.values()), tuple(notices), tuple(config_maps), secrets)
+    return ManifestSet(tuple(items), tuple(notices), tuple(config_maps), secrets)
+
+
+def _attach_source(item: LoadedManifest, foreign: list[tuple[str, Any]], complaints: list[Complaint]) -> LoadedManifest:
+    """Return a WorldModule's manifest with its source files, and any other manifest unchanged.
+
+    The files come from a ConfigMap in ``foreign``, or else from a directory. Errors are appended to ``complaints``.
+    """
+    name, field = item.config_map_name, "spec.source.configMapRef.name"
+    if not name:
+        return item
+    found = [(source, document) for source, document in foreign if _name_of(document) == f"ConfigMap {name}"]
+    directory = Path(item.source).parent / name
+    if len(found) > 1:
+        duplicate = InvalidField("is defined twice", value=found[0][0], remedy="keep only one definition")
+        complaints.append(Complaint(found[1][0], f"ConfigMap {name}", duplicate))
+    elif found or directory.is_dir():
+        try:
+            files = read_config_map(found[0][1]).source.files if found else read_source_dir(directory)
+            return dataclasses.replace(item, files=files)
+        except InvalidField as error:
+            complaints.append(Complaint(found[0][0] if found else item.source, f"ConfigMap {name}", error))
+    else:
+        remedy = f"apply the ConfigMap together with the WorldModule, or put the files into the directory {directory}"
+        missing = InvalidField("the ConfigMap was not found", field=field, value=name, remedy=remedy)
+        complaints.append(Complaint(item.source, str(item), missing))
+    return item
 
 
 def _extract_secrets(
@@ -229,25 +280,31 @@ def _extract_secrets(
 
 
 def _extract_config_maps(
-    foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
+    foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint], *, used: Sequence[str]
 ) -> tuple[list[ConfigMap], list[str]]:
     """Extract the ConfigMaps that may hold genesis modules from ``foreign``, the objects of other Kubernetes APIs.
 
-    Return them, and a notice for every other object that it is ignored. Errors are appended to ``complaints``.
+    Return them, and a notice for every other object that is not named in ``used``. Errors are appended to
+    ``complaints``.
     """
     specs = [world.spec.genesis for world in worlds]
     config_maps, notices = [], []
     for source, document in foreign:
         if not is_genesis_config_map(document, specs):
-            notices.append(
-                f"{source}: {_name_of(document)} is not an agent-world resource and has no effect outside Kubernetes"
-            )
+            if _name_of(document) not in used:
+                notices.append(f"{source}: {_describe_ignored(document)}")
             continue
         try:
             config_maps.append(read_config_map(document))
         except InvalidField as error:
             complaints.append(Complaint(source, _name_of(document), error))
     return config_maps, notices
+
+
+def _describe_ignored(document: Mapping[str, Any]) -> str:
+    if document.get("kind") == "ConfigMap":
+        return f"{_name_of(document)} has no effect, because no World or WorldModule in these manifests refers to it"
+    return f"{_name_of(document)} is not an agent-world resource and has no effect outside Kubernetes"
 
 
 def _expand_paths(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]:
@@ -326,7 +383,7 @@ def is_genesis_config_map(document: Mapping[str, Any], specs: Iterable[GenesisSp
 
 
 def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
-    """Parse the manifest of a ConfigMap with genesis modules. Raise InvalidField for a malformed entry."""
+    """Parse the manifest of a ConfigMap with modules or their source. Raise InvalidField for a malformed entry."""
     files = _entries(document, text_field="data", base64_field="binaryData")
     name = str(document["metadata"]["name"])
     return ConfigMap(name, _has_label(document["metadata"]), ArtifactSource(f"ConfigMap {name}", files))

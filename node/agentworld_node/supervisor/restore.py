@@ -40,7 +40,7 @@ from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.supervisor.atomic_dir import create_dir_atomically
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.manifests import ManifestSet, parse_documents
+from agentworld_node.supervisor.manifests import ManifestSet, parse_documents, to_documents
 from agentworld_node.supervisor.resumable_verification import verify_resumably
 from agentworld_node.supervisor.world_dir import WorldDir
 
@@ -123,6 +123,8 @@ def _kind_and_name(document: object) -> tuple[object, object]:
 
 def _without_restore_spec(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a manifest without ``spec.restore``, which only the operator acts on."""
+    if manifest["kind"] != "World":
+        return dict(manifest)
     spec = {name: value for name, value in (manifest.get("spec") or {}).items() if name != "restore"}
     return {**manifest, "spec": spec}
 
@@ -135,6 +137,8 @@ def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) ->
     """
 
     def adapt(manifest: Mapping[str, Any]) -> dict[str, Any]:
+        if manifest["kind"] != "World":
+            return dict(manifest)
         spec = _without_restore_spec(manifest)["spec"]
         store = (spec.get("storage") or {}).get("objectStore")
         if store and restore_point.is_past:
@@ -146,7 +150,7 @@ def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) ->
             spec["restore"] = {"from": store, "height": restore_point.height}
         return {**manifest, "spec": spec}
 
-    adapted = parse_documents([(item.source, adapt(item.manifest)) for item in manifest_set.manifests])
+    adapted = parse_documents([(source, adapt(item)) for source, item in to_documents(manifest_set.manifests)])
     return dataclasses.replace(manifest_set, manifests=adapted.manifests)
 
 
@@ -173,7 +177,8 @@ async def restore_world(
         if keys is not None:
             with typed_errors("copying the keys", keys):
                 shutil.copytree(keys, temporary / "keys")
-        topology = DesiredState(restore_plan.manifest_set.manifests).topology()
+        declared = DesiredState(restore_plan.manifest_set.manifests)
+        topology = declared.topology()
         if (backup := restore_plan.restore_point.keys(topology)) is not None:
             world_dir.import_key_backup(backup)
         held_key_ids = {signer.key_id for signer in world_dir.all_signers()}
@@ -185,7 +190,7 @@ async def restore_world(
         )
         world_dir.save_reached(restore_plan.restore_point.height)
         world_dir.save_secrets(secrets, restore_plan.world.spec.node_entries)
-        world_dir.save_manifests([_without_restore_spec(item.manifest) for item in restore_plan.manifest_set.manifests])
+        world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
         if missing_voters(restore_plan.restore_point.directory, held_key_ids):
             latest_directory = await last_directory(source, restore_plan.restore_point)
             backup, rekey_draft = rekey_validators(
@@ -233,7 +238,8 @@ async def build_restore_manifests(
     restore_point, world = restore_plan.restore_point, restore_plan.world
     restore_spec = None if world.spec.storage.object_store else RestoreSpec(from_=location, height=restore_point.height)
     resources = [item.resource for item in restore_plan.manifest_set.manifests]
-    topology = DesiredState(restore_plan.manifest_set.manifests).topology()
+    declared = DesiredState(restore_plan.manifest_set.manifests)
+    topology = declared.topology()
     if restore_point.kept is None and keys is not None:
         restore_point = dataclasses.replace(restore_point, kept=_read_key_dir(keys, topology))
     backup, rekey_draft = await prepare_restore_keys(
@@ -251,7 +257,5 @@ async def build_restore_manifests(
         renewal=rekey_draft,
     )
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
-    manifests = sorted(
-        (item.manifest for item in restore_plan.manifest_set.manifests), key=lambda item: item["kind"] == "World"
-    )
+    manifests = sorted(declared.manifests(), key=lambda item: item["kind"] == "World")
     return [handoff.manifest(world.name), *identity_secrets(resources, backup), *manifests]

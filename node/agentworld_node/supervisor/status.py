@@ -90,6 +90,30 @@ class RevocationState:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ModuleState:
+    """The status of one WorldModule, with the same values as on Kubernetes.
+
+    ``phase`` is ``Active``, ``Progressing``, ``Waiting`` (for an approval, for signatures or for a paused world) or
+    ``Stalled``. ``version``, ``source_hash`` and ``since_height`` describe the active code.
+    """
+
+    name: str
+    module_id: str
+    phase: str = "Progressing"
+    reason: str = ""
+    message: str = ""
+    version: str = ""
+    source_hash: str = ""
+    since_height: int = 0
+    proposal: int = 0
+    for_clients: tuple[str, ...] = ()
+    missing_signatures: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return f"{self.reason}: WorldModule {self.name}: {self.message}"
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorldState:
     """The status of a whole world, with its nodes, keys and health.
 
@@ -129,6 +153,11 @@ class WorldState:
     shared: Mapping[str, str] = dataclasses.field(default_factory=dict)
     party: str = ""
     others: tuple[MemberState, ...] = ()
+    modules: tuple[ModuleState, ...] = ()
+
+    def describe_modules(self, phase: str) -> list[str]:
+        """Return the reason and message of each module that is in this phase."""
+        return [str(module) for module in self.modules if module.phase == phase]
 
     @property
     def is_up(self) -> bool:
@@ -167,6 +196,7 @@ class WorldState:
             "keys": MembershipKeyState,
             "revocations": RevocationState,
             "others": MemberState,
+            "modules": ModuleState,
         }
         for name, cls in row_classes.items():
             fields[name] = tuple(cls(**known_fields(cls, item)) for item in data.get(name, ()))
@@ -212,6 +242,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
         if old_key is not None and key.active_key_id and old_key.active_key_id not in ("", key.active_key_id):
             lines.append(f"{key.name} now signs with key {key.active_key_id}")
     lines += _revocation_lines(before, after)
+    lines += _module_lines(before, after)
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
     lines += [f"resolved: {problem}" for problem in before.problems if problem not in after.problems]
     lines += [note for note in after.notes if note not in before.notes]
@@ -239,6 +270,20 @@ def _revocation_lines(before: WorldState, after: WorldState) -> list[str]:
         confirmed = f"not yet confirmed by {waiting}" if waiting else f"confirmed by all {revocation.applied_by} nodes"
         lines.append(f"key {revocation.key_id} is revoked, {confirmed}")
     return lines
+
+
+def _module_lines(before: WorldState, after: WorldState) -> list[str]:
+    """Return a line for each module that has been activated or deactivated, has stalled, or has started to wait."""
+    lines = []
+    old_modules = {module.module_id: module for module in before.modules}
+    for module in after.modules:
+        if old_modules.pop(module.module_id, None) == module or module.phase == "Progressing":
+            continue
+        if module.phase == "Active":
+            lines.append(f"module {module.module_id} {module.version} is active since height {module.since_height}")
+        else:
+            lines.append(str(module))
+    return lines + [f"module {module_id} is no longer managed by a WorldModule" for module_id in old_modules]
 
 
 def _in_parentheses(message: str) -> str:

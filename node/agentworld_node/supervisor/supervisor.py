@@ -52,6 +52,7 @@ from agentworld_node.supervisor.lockfile import (
     write_record,
 )
 from agentworld_node.supervisor.manifests import ConfigMap, LoadedManifest, RefusedManifests, parse_documents
+from agentworld_node.supervisor.module_deployer import ModuleDeployer
 from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.processes import rotate_log, terminate_supervisors
 from agentworld_node.supervisor.reconciler import WorldReconciler
@@ -98,6 +99,7 @@ class Supervisor:
         self._wake = asyncio.Event()
         self._poller = StatusPoller()
         self._declared = DesiredState(())
+        self._modules = ModuleDeployer(self._world_dir, lambda: self._declared)
         self._directory: Directory | None = None
         self._unknown_key_ids: tuple[str, ...] = ()
         self._copy_warnings: list[str] = []
@@ -148,6 +150,8 @@ class Supervisor:
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
             fleet.check_entry_port()
+            if self._load_stored_state(manifests) is None:
+                self._modules.forget_undeclared()  # A lost manifest must not deactivate its module.
             self._world_dir.save_manifests(self._declared.manifests())
             await self._ensure_shared_genesis(self._declared.topology())
             reconciler = WorldReconciler(self._world_dir, fleet, self._poller, self._declared)
@@ -214,21 +218,24 @@ class Supervisor:
         self._create_fleet(declared).check_entry_port()
         return ApplyResult(outcomes, self._notices(declared, manifests))
 
-    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
+    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False, prune: bool = False) -> ApplyResult:
         """Merge manifests into the desired state, store it and trigger a reconcile. With ``dry_run``, only validate.
 
-        If the manifests are rejected, raise RefusedManifests or InvalidField and change nothing.
+        With ``prune``, all other WorldModules are removed. If the manifests are rejected, raise RefusedManifests or
+        InvalidField and change nothing.
         """
-        declared, outcomes = self._merge(manifests)
+        declared, outcomes = self._merge(manifests, prune=prune)
         applied = ApplyResult(outcomes, self._notices(declared, manifests))
         if not dry_run:
             self._world_dir.save_manifests(declared.manifests())
             self._declared = declared
-            self.state = dataclasses.replace(self.state, settled=False)
+            self.state = self._modules.with_modules(dataclasses.replace(self.state, settled=False))
             self._wake.set()
         return applied
 
-    def _merge(self, manifests: Sequence[LoadedManifest]) -> tuple[DesiredState, tuple[Outcome, ...]]:
+    def _merge(
+        self, manifests: Sequence[LoadedManifest], *, prune: bool = False
+    ) -> tuple[DesiredState, tuple[Outcome, ...]]:
         """Return the current or stored desired state with these manifests merged in, and the outcome for each of them.
 
         Raise RefusedManifests or InvalidField if the result is invalid or does not match the stored genesis.
@@ -263,6 +270,7 @@ class Supervisor:
             signing_keys=signing_keys,
             directory=directory,
             unknown_key_ids=self._unknown_key_ids,
+            prune=prune,
         )
         if genesis is None and declared.world.spec.restore is not None:
             remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
@@ -380,6 +388,7 @@ class Supervisor:
                 self._wake.clear()
                 await self._check_world_dir(fleet)
                 busy = await self._reconcile(reconciler, fleet)
+                self._modules.start_pass(self.state)
                 self._on_state(self.state)
                 with contextlib.suppress(OSError):  # the reconcile reports a full disk
                     self._publish_record(control, url)
@@ -391,6 +400,7 @@ class Supervisor:
             self._on_state(self.state)
             with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
                 reconciler.save_reached_height()
+            await self._modules.close()
             await fleet.stop()
             if self._lock.is_held():
                 remove_record(self._world_dir.folder)
@@ -442,7 +452,9 @@ class Supervisor:
         if reconciler.declared is not self._declared:
             # New manifests were applied during this reconcile, so its result does not reflect them yet.
             self.state = dataclasses.replace(self.state, settled=False)
-        return result.acted or not self.state.settled
+        is_busy = result.acted or not self.state.settled
+        self.state = self._modules.with_modules(self.state)
+        return is_busy or bool(self.state.describe_modules("Progressing"))
 
     async def _find_running_copies(self) -> list[str]:
         """Return a warning for each copy of this world's directory that another supervisor on this machine is running.

@@ -2,7 +2,8 @@
 
 ::
 
-    world.json                    the manifests that were last applied
+    world.json                    the manifests that were last applied, with the sources of WorldModules
+    deployments/<module>/         the build of a WorldModule, and the progress of its deployment
     world.yaml, origin/           for a forked or shared world: its manifests for the user to edit, and the state
                                   and modules from which the genesis is built
     genesis.cbor                  the genesis, which is written once and never changed
@@ -71,6 +72,7 @@ from agentworld_node.supervisor.files import check_link_support, locked, write_f
 log = logging.getLogger(__name__)
 
 UNSIGNED_DIR = "unsigned"
+DEPLOYMENTS_DIR = "deployments"
 _GATEWAY_FILE = "gateway.json"
 EDITABLE_MANIFESTS, ORIGIN_DIR = "world.yaml", "origin"
 
@@ -199,15 +201,15 @@ class WorldDir:
                 field=str(self.genesis_file),
                 remedy="restore it from a backup or an archive of this world, or specify another directory",
             )
-        self._write(self.genesis_file, encode(genesis))
+        self.write(self.genesis_file, encode(genesis))
 
     def signed(self) -> SignedDocuments:
         """Return the stored revocations, signed here or received from nodes, and any pending membership directory."""
         paths = sorted((self.folder / "revocations").glob("*.cbor"))
-        revocations = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
+        revocations = [self.read(path, lambda data: decode(Revocation, data)) for path in paths]
         return SignedDocuments(
             revocations={statement.key_id: statement for statement in revocations if statement is not None},
-            directory=self._read(self.folder / "next-directory.cbor", lambda data: decode(Directory, data)),
+            directory=self.read(self.folder / "next-directory.cbor", lambda data: decode(Directory, data)),
         )
 
     def save_signed(self, signed: SignedDocuments) -> None:
@@ -218,19 +220,19 @@ class WorldDir:
         for statement in signed.revocations.values():
             path = self.folder / "revocations" / f"{statement.key_id}.cbor"
             if not path.exists():
-                self._write(path, encode(statement))
+                self.write(path, encode(statement))
         path = self.folder / "next-directory.cbor"
         if signed.directory is None:
             path.unlink(missing_ok=True)
         else:
-            self._write(path, encode(signed.directory))
+            self.write(path, encode(signed.directory))
 
     def last_directory(self) -> Directory | None:
         """Return the latest membership directory that this party of a shared world has stored, or None.
 
         It provides the addresses of the other parties.
         """
-        return self._read(self.folder / "directory.cbor", lambda data: decode(Directory, data))
+        return self.read(self.folder / "directory.cbor", lambda data: decode(Directory, data))
 
     def save_last_directory(self, directory: Directory) -> None:
         """Store a party's latest membership directory, unless one with the same or a later epoch is already stored.
@@ -240,7 +242,7 @@ class WorldDir:
         """
         stored = self.last_directory()
         if stored is None or stored.epoch < directory.epoch:
-            self._write(self.folder / "directory.cbor", encode(directory))
+            self.write(self.folder / "directory.cbor", encode(directory))
 
     def rekey_draft(self) -> Draft | None:
         """Return the draft that gives a restored world new validator keys, or None if no such draft needs signatures.
@@ -248,7 +250,7 @@ class WorldDir:
         The world cannot start until this membership directory is fully signed.
         """
         path = self.folder / "renewal.cbor"
-        return self._read(path, lambda data: read_draft(data, file=str(path)))
+        return self.read(path, lambda data: read_draft(data, file=str(path)))
 
     def save_rekey_draft(self, draft: Draft) -> None:
         """Store the draft of the membership directory that gives a restored world new validator keys.
@@ -257,7 +259,7 @@ class WorldDir:
         """
         path = self.folder / "renewal.cbor"
         if draft.lacks():
-            self._write(path, draft.encode())
+            self.write(path, draft.encode())
             return
         renewal = Renewal.of(self.reached(), cast("Directory", draft.document))
         self._write_json(self.settings_file, dataclasses.replace(self._settings(), renewal=renewal).to_dict())
@@ -266,7 +268,7 @@ class WorldDir:
     def unsigned(self) -> dict[str, bytes]:
         """Return the contents of the drafts that are waiting for signatures, by file name."""
         paths = sorted((self.folder / UNSIGNED_DIR).glob("[!.]*.cbor"))
-        contents = {path.name: self._read(path, bytes) for path in paths}
+        contents = {path.name: self.read(path, bytes) for path in paths}
         return {name: data for name, data in contents.items() if data is not None}
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
@@ -285,7 +287,7 @@ class WorldDir:
                 current = self.unsigned()
                 for name in [name for name in {**current, **files} if current.get(name) == before.get(name)]:
                     if name in files:
-                        self._write(folder / name, files[name])
+                        self.write(folder / name, files[name])
                     else:
                         (folder / name).unlink(missing_ok=True)
         except OSError as error:
@@ -372,7 +374,7 @@ class WorldDir:
             with contextlib.suppress(AgentWorldError):
                 destination = self.folder / "keys" / key / path.name
                 if key_files.load(path, parse=self._parse_signer).key_id in trusted and not destination.exists():
-                    self._write(destination, path.read_bytes())
+                    self.write(destination, path.read_bytes())
                     recovered = True
         return recovered
 
@@ -388,7 +390,7 @@ class WorldDir:
         """Write the keys and network identities from a key backup into this world directory."""
         for name, key in backup.keys.items():
             for number, signer in key.signers.items():
-                self._write(self.folder / "keys" / name / f"g{number}.pem", signer.pem())
+                self.write(self.folder / "keys" / name / f"g{number}.pem", signer.pem())
             ended = {
                 str(entry.generation): entry.public_key.hex()
                 for entry in key.ring.generations
@@ -398,7 +400,7 @@ class WorldDir:
             updates = {"asked": asked, "ended": ended, "active_key_id": key.ring.active_key_id}
             self._write_json(self.folder / "keys" / name / "ring.json", self._ring_metadata(name) | updates)
         for node_id, identity in backup.identities.items():
-            self._write(self.folder / "keys" / "identities" / f"{node_id}.copy", identity.pem())
+            self.write(self.folder / "keys" / "identities" / f"{node_id}.copy", identity.pem())
 
     def lost_key_path(self, key: str, generation: int) -> Path:
         """Return the path of a MembershipKey's lost private key file, for use in an error message.
@@ -453,7 +455,7 @@ class WorldDir:
             ]
             return metadata | {"progress": progress}
 
-        return self._read(self.folder / "keys" / key / "ring.json", read) or read(b"{}")
+        return self.read(self.folder / "keys" / key / "ring.json", read) or read(b"{}")
 
     # Nodes
 
@@ -471,7 +473,7 @@ class WorldDir:
             stored = json.loads(text)
             return NodeConfig.from_dict({name: value for name, value in stored.items() if name in _NODE_CONFIG_FIELDS})
 
-        return self._read(self.node_folder(node_id) / "config.json", read)
+        return self.read(self.node_folder(node_id) / "config.json", read)
 
     def save_node_configs(self, configs: Iterable[NodeConfig], remote_peers: Iterable[Mapping[str, Any]] = ()) -> None:
         """Write each node's ``config.json``, and list these nodes and ``remote_peers`` in ``peers.json``."""
@@ -533,7 +535,7 @@ class WorldDir:
         self._write_json(self.settings_file, dataclasses.replace(self._settings(), sealed=sealed).to_dict())
 
     def _settings(self) -> NodeSettings:
-        stored = self._read(self.settings_file, lambda data: NodeSettings.from_dict(json.loads(data)))
+        stored = self.read(self.settings_file, lambda data: NodeSettings.from_dict(json.loads(data)))
         return NodeSettings() if stored is None else stored
 
     def save_secrets(self, contents: Mapping[str, bytes], secrets: Collection[SecretEntry]) -> list[str]:
@@ -547,7 +549,7 @@ class WorldDir:
             if path.name not in needed:
                 path.unlink(missing_ok=True)
         for name, data in contents.items():
-            self._write(self.secrets_folder / name, data)
+            self.write(self.secrets_folder / name, data)
         return self.missing_secrets(secrets)
 
     def missing_secrets(self, secrets: Iterable[SecretEntry]) -> list[str]:
@@ -569,14 +571,14 @@ class WorldDir:
             self.node_folder(node_id) / "identity.pem",
             self.folder / "keys" / "identities" / f"{node_id}.copy",
         )
-        identity = self._read(path, lambda data: self._parse_signer(data, field=str(path)))
+        identity = self.read(path, lambda data: self._parse_signer(data, field=str(path)))
         if identity is None:
             identity = (
-                self._read(backup_path, lambda data: self._parse_signer(data, field=str(backup_path)))
+                self.read(backup_path, lambda data: self._parse_signer(data, field=str(backup_path)))
                 or key_files.generate()
             )
-            self._write(path, identity.pem())
-        self._write(backup_path, identity.pem())
+            self.write(path, identity.pem())
+        self.write(backup_path, identity.pem())
         return identity
 
     def write_key_folder(self, node_id: str, generations: Mapping[int, Ed25519Signer], active: str) -> None:
@@ -585,8 +587,8 @@ class WorldDir:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         wanted = {f"g{number}.pem": signer.pem() for number, signer in generations.items()}
         for name, data in wanted.items():
-            self._write(folder / name, data)
-        self._write(folder / "active", f"{active}\n".encode())
+            self.write(folder / name, data)
+        self.write(folder / "active", f"{active}\n".encode())
         for path in folder.glob("g*.pem"):
             if path.name not in wanted:
                 path.unlink()
@@ -616,7 +618,7 @@ class WorldDir:
             signer = self._signer_cache[data] = Ed25519Signer.from_pem(data, **names)
         return signer
 
-    def _read(self, path: Path, parse: Callable[[bytes], _T]) -> _T | None:
+    def read(self, path: Path, parse: Callable[[bytes], _T]) -> _T | None:
         """Return the parsed contents of a file that can be recreated, or None if it is missing or unusable.
 
         An unusable file is renamed to ``NAME.unusable``. Other OSErrors, such as an I/O error, are raised, because they
@@ -634,19 +636,21 @@ class WorldDir:
             os.replace(path, aside)
             return None
 
-    def _write(self, path: Path, data: bytes) -> None:
+    def write(self, path: Path, data: bytes) -> None:
+        """Atomically replace a file in the world directory, unless it already has this content."""
         try:
             write_file(path, data, within=self.folder)
         except OSError as error:
             raise system_refused(error, "failed to write to the world directory", path=path) from error
 
     def _write_json(self, path: Path, value: Any) -> None:
-        self._write(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())
+        self.write(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())
 
 
 _TRASH_DIR = ".deleted"
 _GENERATED_NAMES = re.compile(
-    r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
+    r"deployments|keys|nodes|revocations|secrets|unsigned"
+    r"|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
     r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
     r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
     r"(\.(unusable|[0-9a-f]+))?"

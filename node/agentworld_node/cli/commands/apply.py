@@ -27,12 +27,17 @@ def apply(
     data: Data = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the world matches the manifests.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    prune: Annotated[
+        bool, typer.Option("--prune", help="Delete the WorldModules that are not in the manifests. Their data is kept.")
+    ] = False,
     output: OutputOption = Output.table,
 ) -> Answer:
     """Apply manifests to a world that runs on this machine.
 
     Each object is reported as created, configured or unchanged. Without -f, the manifests are read from world.yaml in
     the current directory. If any change is not allowed, the command prints the reason and applies nothing.
+
+    A WorldModule is built and deployed in the background. With --wait, the command reports a build error.
 
     Examples:
         agentworld apply --dry-run
@@ -41,13 +46,14 @@ def apply(
 
     async def apply_manifests() -> ApplyResult:
         client = ControlClient(running_supervisor(choice.folder))
-        applied = await client.apply(choice.reading.manifests, dry_run=dry_run)
+        applied = await client.apply(choice.reading.manifests, dry_run=dry_run, prune=prune)
         if dry_run:
             return applied
-        secret_notices = store_secrets(choice)
+        notices = store_secrets(choice)
         if wait:
-            await until_settled(client)
-        return dataclasses.replace(applied, notices=(*applied.notices, *secret_notices))
+            state = await until_settled(client)
+            notices += state.describe_modules("Waiting")
+        return dataclasses.replace(applied, notices=(*applied.notices, *notices))
 
     files = filename or default_manifest_files()
     if not files:

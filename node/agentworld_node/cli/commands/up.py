@@ -44,7 +44,7 @@ from agentworld_node.supervisor.desired import ApplyResult, check_installed
 from agentworld_node.supervisor.lockfile import is_running, running_supervisor
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.supervisor import OUTPUT_FILE, Supervisor
-from agentworld_node.supervisor.waiting import until_running
+from agentworld_node.supervisor.waiting import until_deployed, until_running
 from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file
 from agentworld_node.util.interpreter import check_interpreter
@@ -104,13 +104,16 @@ def up(
 
 
 async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
-    """Wait until a detached world is running, and return its state and the notices about its manifests."""
+    """Wait until a detached world is running with its modules, and return its state and the notices to show."""
     state = await until_running(
         choice.folder, process, choice.folder / OUTPUT_FILE, on_progress=lambda line: errors.print(line, markup=False)
     )
     manifests = choice.reading.manifests if choice.files else ()
-    applied = await ControlClient(running_supervisor(choice.folder)).apply(manifests, dry_run=True)
-    return state, [*choice.reading.notices, *applied.notices]
+    client = ControlClient(running_supervisor(choice.folder))
+    if state.modules:
+        state = await until_deployed(client)
+    applied = await client.apply(manifests, dry_run=True)
+    return state, [*choice.reading.notices, *applied.notices, *state.describe_modules("Waiting")]
 
 
 def _preview(choice: WorldChoice, port: int | None) -> Answer:

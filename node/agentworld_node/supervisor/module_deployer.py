@@ -1,0 +1,238 @@
+"""Build, deploy and deactivate the WorldModules of a local world.
+
+A build takes seconds, and a deployment waits for blocks. Both run in a background task, so that the supervisor keeps
+restarting nodes and answering commands. Each reconcile starts one pass over all modules, unless a pass is still
+running. The modules take turns, because the same agents sign for all of them.
+
+A status belongs to the manifest for which it was computed. Otherwise, ``apply --wait`` would report the success or the
+build error of the previous source.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+import shlex
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.os_errors import as_agentworld_error
+from agentworld_control import conditions as reasons
+from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput, check_module_id, source_hash
+from agentworld_control.modules.deploy import deactivate_module, deploy_module
+from agentworld_control.modules.plan import Deployment
+from agentworld_control.modules.status import Blocked, module_status
+from agentworld_control.signature_collector import governance_signers
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
+from agentworld_core.manifests.resources import WorldModule
+from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.manifests import LoadedManifest
+from agentworld_node.supervisor.module_store import ModuleStore
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState
+from agentworld_node.supervisor.world_dir import WorldDir
+
+log = logging.getLogger(__name__)
+
+STEP_TIMEOUT_SECONDS = 60.0
+_WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
+
+
+class ModuleDeployer:
+    """Keeps the modules of a world in line with the WorldModules in the state that ``declared`` returns."""
+
+    def __init__(self, world_dir: WorldDir, declared: Callable[[], DesiredState]):
+        self._world_dir = world_dir
+        self._store = ModuleStore(world_dir)
+        self._declared = declared
+        self._task: asyncio.Task[None] | None = None
+        # By module ID: the latest build with its source hash, and the latest status with its manifest, if it has one.
+        self._builds: dict[str, tuple[str, BuiltModule | Blocked]] = {}
+        self._states: dict[str, tuple[LoadedManifest | None, ModuleState]] = {}
+
+    def start_pass(self, world: WorldState) -> None:
+        """Start ``run_pass`` in the background, unless it is already running."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self.run_pass(world))
+
+    async def close(self) -> None:
+        """Cancel the running pass. The next supervisor resumes its work."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def forget_undeclared(self) -> None:
+        """Stop managing the modules that have no manifest, without deactivating them."""
+        for module_id in self._store.module_ids():
+            if module_id not in self._declared().modules:
+                self._store.delete(module_id)
+
+    def with_modules(self, world: WorldState) -> WorldState:
+        """Add the statuses of the modules to the status of the world, which is settled only if they are too."""
+        modules = tuple(_as_served(self._current_state(module_id), world) for module_id in self._module_ids())
+        are_settled = all(module.phase in ("Active", "Waiting") for module in modules)
+        return dataclasses.replace(world, modules=modules, settled=world.settled and are_settled)
+
+    async def run_pass(self, world: WorldState) -> None:
+        """Bring each module as close to its manifest as possible. An error becomes the status of that module."""
+        for module_id in self._module_ids():
+            item, before = self._declared().modules.get(module_id), self._current_state(module_id)
+            try:
+                await self._reconcile(module_id, item, world)
+            except Exception as error:
+                message = str(as_agentworld_error(error, "the deployment failed", path=self._world_dir.folder))
+                if message != before.message:
+                    log.exception("failed to deploy the module %s", module_id)
+                failed = dataclasses.replace(before, phase="Stalled", reason=reasons.SUPERVISOR_FAILED, message=message)
+                self._states[module_id] = item, failed
+
+    def _module_ids(self) -> list[str]:
+        """Return the IDs of all managed modules. Deleted ones come first, so that they free their action kinds."""
+        declared = self._declared().modules
+        return [*(module_id for module_id in self._store.module_ids() if module_id not in declared), *declared]
+
+    def _current_state(self, module_id: str) -> ModuleState:
+        item = self._declared().modules.get(module_id)
+        state = ModuleState(name=item.resource.name if item else module_id, module_id=module_id)
+        if module_id in self._states:
+            computed_for, state = self._states[module_id]
+            spec = self._declared().world.spec
+            has_resumed = state.reason in (reasons.HIBERNATED, reasons.PAUSED) and not (spec.hibernated or spec.paused)
+            if computed_for == item and not has_resumed:
+                return state
+        message = "the module is being built and deployed" if item else "the module is being deactivated"
+        return dataclasses.replace(state, phase="Progressing", reason=reasons.DEPLOYING, message=message)
+
+    async def _reconcile(self, module_id: str, item: LoadedManifest | None, world: WorldState) -> None:
+        if item is None:
+            outcome = await self._step(module_id, world)
+            if isinstance(outcome, Deployment) and outcome.is_done:
+                self._store.delete(module_id)
+                self._builds.pop(module_id, None)
+                self._states.pop(module_id, None)
+            else:
+                self._report(module_id, None, outcome)
+            return
+        resource = cast("WorldModule", item.resource)
+        desired_hash = source_hash(item.files, resource.spec.source.entry, resource.spec.parameters)
+        self._store.update(module_id, name=resource.name)
+        built = await self._build(resource, item.files, desired_hash)
+        if self._declared().modules.get(module_id) != item:
+            return  # The user has replaced this source during its build, so it must not become active.
+        if isinstance(built, Blocked):
+            self._report(module_id, item, built)
+            return
+        revision = desired_hash + resource.metadata.annotations.get(REAPPLY_ANNOTATION, "")
+        is_manual = resource.spec.approval == MANUAL
+        outcome = await self._step(module_id, world, module=built, manual=is_manual, revision=revision)
+        if isinstance(outcome, Deployment) and outcome.needs_download:
+            self._store.save_download(built)
+        self._report(module_id, item, outcome, desired_hash=desired_hash)
+
+    async def _build(
+        self, resource: WorldModule, files: Mapping[str, bytes], desired_hash: str
+    ) -> BuiltModule | Blocked:
+        """Return the built module or its build error. The source is built only if its result is not yet known."""
+        # Imported lazily, so that a world without WorldModules does not load the WebAssembly engine.
+        from agentworld_node.supervisor.module_build import build_source
+
+        spec = resource.spec
+        built_hash, result = self._builds.get(spec.module_id, ("", None))
+        if built_hash != desired_hash:
+            result = self._store.load_build(spec.module_id, desired_hash)
+        if result is None:
+            try:
+                result = await asyncio.to_thread(build_source, files, spec.source.entry, spec.parameters)
+                self._store.save_build(check_module_id(result, spec.module_id), desired_hash)
+            except NoBuildOutput:
+                raise  # The source is not the cause, so the next pass tries again.
+            except BuildFailed as error:
+                result = Blocked(reasons.BUILD_FAILED, str(error), stalled=True)
+        self._builds[spec.module_id] = desired_hash, result
+        return result
+
+    async def _step(
+        self,
+        module_id: str,
+        world: WorldState,
+        *,
+        module: BuiltModule | None = None,
+        manual: bool = False,
+        revision: str = "",
+    ) -> Deployment | Blocked:
+        """Deploy ``module``, or deactivate the module if it is None."""
+
+        async def save(checkpoint: str) -> None:
+            self._store.update(module_id, checkpoint=checkpoint)
+
+        declared = self._declared()
+        if declared.world.spec.hibernated:
+            return Blocked(reasons.HIBERNATED, "the World is hibernated; set spec.hibernated to false to continue")
+        if declared.world.spec.paused:
+            return Blocked(reasons.PAUSED, "the World is paused; set spec.paused to false to continue")
+        url = next((node.url for node in world.nodes if node.phase == "Voting"), None)
+        if url is None or world.phase != "Running":
+            return Blocked(reasons.DEPLOYING, "waiting for the world to have a quorum")
+        signers = governance_signers(self._world_dir, declared.topology())
+        stored = self._store.record(module_id).checkpoint
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_SECONDS), GatewayClient(url) as client:
+                if module is None:
+                    return await deactivate_module(client, module_id, signers=signers, checkpoint=stored, save=save)
+                return await deploy_module(
+                    client, module, signers=signers, manual=manual, revision=revision, checkpoint=stored, save=save
+                )
+        except TimeoutError:
+            return Blocked(reasons.DEPLOYING, f"retrying, because {url} did not commit the change in time")
+        except AgentWorldError as error:
+            return Blocked(reasons.DEPLOYING, f"retrying after an error: {error}")
+
+    def _report(
+        self, module_id: str, item: LoadedManifest | None, outcome: Deployment | Blocked, *, desired_hash: str = ""
+    ) -> None:
+        record = self._store.record(module_id)
+        download = f"cp {shlex.quote(str(self._store.download_dir(module_id)))}/* ."
+        status = module_status(
+            outcome, source_hash=desired_hash, generation=0, previous=record.status, now_ms=unix_ms(), download=download
+        )
+        self._store.update(module_id, status=status)
+        self._states[module_id] = item, _build_state(record.name, module_id, status=status)
+
+
+def _as_served(module: ModuleState, world: WorldState) -> ModuleState:
+    """Show an active module as progressing while a gateway would still check actions against the previous rules."""
+    heights = [node.height for node in world.nodes if node.kind == "gateway" and node.phase in RESPONSIVE_PHASES]
+    if module.phase != "Active" or all(height >= module.since_height for height in heights):
+        return module
+    message = f"waiting for the gateways to reach height {module.since_height}"
+    return dataclasses.replace(module, phase="Progressing", reason=reasons.DEPLOYING, message=message)
+
+
+def _build_state(name: str, module_id: str, *, status: Mapping[str, Any]) -> ModuleState:
+    """Convert the Kubernetes status of a WorldModule to its row in the status of a local world."""
+    conditions = {row["type"]: row for row in status["conditions"]}
+    summary = conditions.get(reasons.READY) or conditions[reasons.RECONCILING]
+    if conditions[reasons.STALLED]["status"] == reasons.TRUE:
+        phase = "Stalled"
+    elif summary["reason"] == reasons.ACTIVE:
+        phase = "Active"
+    elif summary["reason"] in _WAITING_REASONS:
+        phase = "Waiting"
+    else:
+        phase = "Progressing"
+    return ModuleState(
+        name=name,
+        module_id=module_id,
+        phase=phase,
+        reason=summary["reason"],
+        message=summary["message"],
+        version=status.get("version", ""),
+        source_hash=status.get("sourceHash", ""),
+        since_height=status.get("sinceHeight", 0),
+        proposal=status.get("proposal", 0),
+        for_clients=tuple(status.get("forClients", ())),
+        missing_signatures=tuple(status.get("missingSignatures", ())),
+    )

@@ -1,0 +1,147 @@
+"""WorldModules in a local world: their sources, their storage and their status."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from agentworld_control.modules.build import BuildFailed, NoBuildOutput
+from agentworld_node.supervisor import module_build, module_deployer, reconciler, restore, source_dirs
+from agentworld_node.supervisor.manifests import ManifestSet, RefusedManifests, parse_documents
+from agentworld_node.supervisor.module_store import ModuleStore
+from agentworld_node.supervisor.status import ModuleState, NodeState, WorldState
+from agentworld_node.supervisor.supervisor import Supervisor
+from agentworld_node.supervisor.world_dir import WorldDir
+from tests.unit.node.supervisor.fakes import OneMachine, declared, world
+
+
+def module(name: str = "town", **spec: Any) -> dict[str, Any]:
+    spec = {"world": "aurora", "source": {"configMapRef": {"name": "src"}, "entry": "town.py"}, **spec}
+    return {"apiVersion": "agentworld.dev/v1alpha1", "kind": "WorldModule", "metadata": {"name": name}, "spec": spec}
+
+
+def source(text: str = "one") -> dict[str, Any]:
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "src"}, "data": {"town.py": text}}
+
+
+def parse(*documents: object, file: str = "/nowhere/world.yaml") -> ManifestSet:
+    return parse_documents((file, document) for document in documents)
+
+
+def apply(supervisor: Supervisor, *documents: object, **flags: bool) -> dict[str, str]:
+    return {item.name: item.change for item in supervisor.apply(parse(*documents).manifests, **flags).outcomes}
+
+
+def test_only_an_unused_config_map_is_reported() -> None:
+    assert parse(module(), source()).notices == ()
+    assert "no World or WorldModule" in parse(source()).notices[0]
+
+
+def test_a_directory_stands_in_for_the_config_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "src" / "__pycache__").mkdir(parents=True)
+    for name in ("town.py", "town.py~", ".town.py.swp"):
+        (tmp_path / "src" / name).write_text("one")
+    file = str(tmp_path / "world.yaml")
+    assert parse(module(), file=file) == parse(module(), source())
+    assert parse(module(), source("two"), file=file).manifests[0].files == {"town.py": b"two"}
+    monkeypatch.setattr(source_dirs, "MAX_SOURCE_BYTES", 2)
+    with pytest.raises(RefusedManifests, match="contains more than"):
+        parse(module(), file=file)
+
+
+@pytest.mark.parametrize(
+    ("documents", "message"),
+    [
+        ([module()], "not found.*/nowhere/src"),
+        ([module(), source(), source("two")], "ConfigMap src: .*defined twice"),
+        ([module(), {**source(), "data": {"town.py": 1}}], "must be a string"),
+        ([module("other", moduleId="town"), source()], "already managed by WorldModule town"),
+        ([module(moduleId="city"), source()], "spec.moduleId"),
+        ([module("other", world="borealis"), source()], "spec.world"),
+    ],
+)
+def test_invalid_modules_are_refused(tmp_path: Path, documents: list[object], message: str) -> None:
+    apply(Supervisor(tmp_path), world(1), module(), source())
+    with pytest.raises(RefusedManifests, match=message):
+        apply(Supervisor(tmp_path), *documents)
+
+
+def test_a_changed_source_configures_every_module_that_uses_it(tmp_path: Path) -> None:
+    apply(Supervisor(tmp_path), world(1), module(), module("lake"), source())
+    assert apply(Supervisor(tmp_path), module(), source()) == {"town": "unchanged"}
+    assert apply(Supervisor(tmp_path), module(), source("two")) == {"town": "configured", "lake": "configured"}
+
+
+def test_only_prune_removes_a_module_and_its_source(tmp_path: Path) -> None:
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1), module(), source())
+    assert apply(supervisor, world(1)) == {"aurora": "unchanged"}
+    for dry_run in (True, False):
+        assert apply(supervisor, world(1), prune=True, dry_run=dry_run)["town"] == "pruned"
+    assert WorldDir(tmp_path).manifests() == [world(1)]
+
+
+def test_a_reset_keeps_the_source_and_deletes_the_deployment(tmp_path: Path) -> None:
+    apply(Supervisor(tmp_path), world(1), module(), source())
+    store = ModuleStore(WorldDir(tmp_path))
+    store.update("town", checkpoint="old")
+    assert WorldDir(tmp_path).clear() == []
+    assert store.module_ids() == []
+    assert apply(Supervisor(tmp_path), module(), source()) == {"town": "unchanged"}
+
+
+def test_a_restore_keeps_the_modules_that_the_user_passes() -> None:
+    manifests = parse(world(1), module(), source())
+    assert restore._adapt_for_resume(manifests, Mock(is_past=False)) == manifests
+
+
+def test_the_key_backup_has_no_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    desired = declared(world(1), module(), source())
+    machine = OneMachine(tmp_path, desired)
+    seal = Mock(return_value=machine.home.sealed_keys())
+    monkeypatch.setattr(reconciler, "seal", seal)
+    machine.driver._update_key_backup(desired.topology())
+    assert [item["kind"] for item in seal.call_args.args[0].manifests] == ["World"]
+
+
+@pytest.mark.parametrize(("error", "builds"), [(BuildFailed("town.py:3"), 1), (NoBuildOutput("disk full"), 2)])
+async def test_a_build_error_is_shown_until_the_source_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BuildFailed, builds: int
+) -> None:
+    build = Mock(side_effect=error)
+    monkeypatch.setattr(module_build, "build_source", build)
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1), module(), source())
+    for _ in range(2):
+        await supervisor._modules.run_pass(supervisor.state)
+    state = supervisor._modules.with_modules(dataclasses.replace(supervisor.state, settled=True))
+    assert build.call_count == builds
+    assert not state.settled
+    assert str(error) in state.describe_modules("Stalled")[0]
+    assert WorldState.from_dict(dataclasses.asdict(state)).modules == state.modules
+
+    supervisor.state = state
+    apply(supervisor, module(), source("two"))
+    assert [item.phase for item in supervisor.state.modules] == ["Progressing"]
+
+
+@pytest.mark.parametrize(("height", "phase"), [(4, "Progressing"), (5, "Active")])
+def test_a_module_is_active_once_the_gateways_have_its_block(tmp_path: Path, height: int, phase: str) -> None:
+    gateway = NodeState(name="gateway", node_id="gateway", kind="gateway", phase="Serving", height=height)
+    state = dataclasses.replace(Supervisor(tmp_path).state, nodes=(gateway,))
+    active = ModuleState(name="town", module_id="town", phase="Active", since_height=5)
+    assert module_deployer._as_served(active, state).phase == phase
+
+
+async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Path) -> None:
+    ModuleStore(WorldDir(tmp_path)).update("town")
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1, hibernated=True))
+    await supervisor._modules.run_pass(supervisor.state)
+    assert [item.phase for item in supervisor._modules.with_modules(supervisor.state).modules] == ["Waiting"]
+    apply(supervisor, world(1))
+    assert [item.phase for item in supervisor.state.modules] == ["Progressing"]
