@@ -84,7 +84,7 @@ async def status(
     kubectl = Kubectl(namespace=namespace, context=context)
     resource = kubectl.world(world)
     name = str(resource["metadata"]["name"])
-    members = kubectl.read("validators.agentworld.dev,membershipkeys.agentworld.dev")["items"]
+    members = _read_members(kubectl)
     pods = kubectl.read("pods", _node_selector(name))["items"]
     operator_warning = missing_operator_warning(kubectl)
     state = build_world_state(
@@ -367,6 +367,16 @@ def logs(
             print_line(f"{pod}  {text}" if output is not Output.json else _as_json(pod, text))
     if process.returncode:
         raise typer.Exit(process.returncode)  # kubectl has already printed the error.
+
+
+def _read_members(kubectl: Kubectl) -> list[dict[str, Any]]:
+    """Return the Validators, MembershipKeys and WorldModules of the namespace."""
+    kinds = "validators.agentworld.dev,membershipkeys.agentworld.dev"
+    try:
+        return list(kubectl.read(f"{kinds},worldmodules.agentworld.dev")["items"])
+    except (NotAvailable, Unauthorized):
+        # The CRDs or the user's role may be older than WorldModule. Any other cause fails this request too.
+        return list(kubectl.read(kinds)["items"])
 
 
 def _node_selector(world: str) -> str:

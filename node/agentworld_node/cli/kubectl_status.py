@@ -12,7 +12,15 @@ from agentworld_client.status import StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE
 from agentworld_control.health import is_expected
-from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
+from agentworld_node.supervisor.status import (
+    MembershipKeyState,
+    MemberState,
+    ModuleState,
+    NodeState,
+    RevocationState,
+    WorldState,
+    build_module_state,
+)
 
 
 def build_world_state(
@@ -22,7 +30,7 @@ def build_world_state(
     *,
     operator_warning: str = "",
 ) -> WorldState:
-    """Build the state of a World from its resource, its Validators and MembershipKeys (``members``), and its pods.
+    """Build the state of a World from its resource, the resources that refer to it (``members``), and its pods.
 
     ``operator_warning`` is set if no operator is running. The status fields are then stale, so the phase becomes
     Unknown and the voting validators are counted from the pods, which are always current.
@@ -70,6 +78,7 @@ def build_world_state(
             *(_follower_state(pod) for pod in followers),
         ),
         keys=tuple(_key_state(item) for item in members if item["kind"] == "MembershipKey"),
+        modules=tuple(_module_state(item) for item in members if item["kind"] == "WorldModule"),
         revocations=tuple(
             RevocationState(
                 row["keyId"], row.get("reason", ""), row.get("appliedBy") or 0, tuple(row.get("pendingNodes") or ())
@@ -147,6 +156,16 @@ def _key_state(key: Mapping[str, Any]) -> MembershipKeyState:
         ),
         waits_for=rotating[0] if rotating else "",
     )
+
+
+def _module_state(module: Mapping[str, Any]) -> ModuleState:
+    """Build the state of a WorldModule. A status that describes an earlier spec is not shown."""
+    name, status = str(module["metadata"]["name"]), module.get("status") or {}
+    module_id = module["spec"].get("moduleId") or name
+    if status.get("observedGeneration") != module["metadata"]["generation"]:
+        message = "the operator has not processed the latest change yet"
+        return ModuleState(name=name, module_id=module_id, reason=reasons.DEPLOYING, message=message)
+    return build_module_state(name, module_id, status=status)
 
 
 def conditions_of(resource: Mapping[str, Any]) -> list[dict[str, Any]]:

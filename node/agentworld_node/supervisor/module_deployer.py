@@ -15,7 +15,7 @@ import dataclasses
 import logging
 import shlex
 from collections.abc import Callable, Mapping
-from typing import Any, cast
+from typing import cast
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
@@ -32,13 +32,12 @@ from agentworld_core.manifests.resources import WorldModule
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.manifests import LoadedManifest
 from agentworld_node.supervisor.module_store import ModuleStore
-from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState, build_module_state
 from agentworld_node.supervisor.world_dir import WorldDir
 
 log = logging.getLogger(__name__)
 
 STEP_TIMEOUT_SECONDS = 60.0
-_WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
 
 
 class ModuleDeployer:
@@ -199,7 +198,7 @@ class ModuleDeployer:
             outcome, source_hash=desired_hash, generation=0, previous=record.status, now_ms=unix_ms(), download=download
         )
         self._store.update(module_id, status=status)
-        self._states[module_id] = item, _build_state(record.name, module_id, status=status)
+        self._states[module_id] = item, build_module_state(record.name, module_id, status=status)
 
 
 def _as_served(module: ModuleState, world: WorldState) -> ModuleState:
@@ -209,30 +208,3 @@ def _as_served(module: ModuleState, world: WorldState) -> ModuleState:
         return module
     message = f"waiting for the gateways to reach height {module.since_height}"
     return dataclasses.replace(module, phase="Progressing", reason=reasons.DEPLOYING, message=message)
-
-
-def _build_state(name: str, module_id: str, *, status: Mapping[str, Any]) -> ModuleState:
-    """Convert the Kubernetes status of a WorldModule to its row in the status of a local world."""
-    conditions = {row["type"]: row for row in status["conditions"]}
-    summary = conditions.get(reasons.READY) or conditions[reasons.RECONCILING]
-    if conditions[reasons.STALLED]["status"] == reasons.TRUE:
-        phase = "Stalled"
-    elif summary["reason"] == reasons.ACTIVE:
-        phase = "Active"
-    elif summary["reason"] in _WAITING_REASONS:
-        phase = "Waiting"
-    else:
-        phase = "Progressing"
-    return ModuleState(
-        name=name,
-        module_id=module_id,
-        phase=phase,
-        reason=summary["reason"],
-        message=summary["message"],
-        version=status.get("version", ""),
-        source_hash=status.get("sourceHash", ""),
-        since_height=status.get("sinceHeight", 0),
-        proposal=status.get("proposal", 0),
-        for_clients=tuple(status.get("forClients", ())),
-        missing_signatures=tuple(status.get("missingSignatures", ())),
-    )

@@ -113,6 +113,36 @@ class ModuleState:
         return f"{self.reason}: WorldModule {self.name}: {self.message}"
 
 
+_WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
+
+
+def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) -> ModuleState:
+    """Convert the Kubernetes status of a WorldModule to its row in the status of a world."""
+    conditions = {row["type"]: row for row in status["conditions"]}
+    summary = conditions.get(reasons.READY) or conditions[reasons.RECONCILING]
+    if conditions[reasons.STALLED]["status"] == reasons.TRUE:
+        phase = "Stalled"
+    elif summary["reason"] == reasons.ACTIVE:
+        phase = "Active"
+    elif summary["reason"] in _WAITING_REASONS:
+        phase = "Waiting"
+    else:
+        phase = "Progressing"
+    return ModuleState(
+        name=name,
+        module_id=module_id,
+        phase=phase,
+        reason=summary["reason"],
+        message=summary["message"],
+        version=status.get("version", ""),
+        source_hash=status.get("sourceHash", ""),
+        since_height=status.get("sinceHeight", 0),
+        proposal=status.get("proposal", 0),
+        for_clients=tuple(status.get("forClients", ())),
+        missing_signatures=tuple(status.get("missingSignatures", ())),
+    )
+
+
 @dataclass(frozen=True, kw_only=True)
 class WorldState:
     """The status of a whole world, with its nodes, keys and health.

@@ -17,6 +17,7 @@ from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_client.util.clock import lease_time
+from agentworld_control.modules.status import Blocked, module_status
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes
@@ -43,6 +44,8 @@ elif words[0] == "patch":
     (home / "patched.json").write_text(sys.stdin.read())
 elif words[0] == "get":
     kinds = words[1].split(",")
+    if kinds[-1] in found["refuses"]:
+        sys.exit(found["refuses"][kinds[-1]])
     print(json.dumps({{"items": [item for kind in kinds for item in found["objects"].get(kind, [])]}}))
 elif words[0] == "port-forward":
     print(f"Forwarding from 127.0.0.1:{{found['port']}} -> 8080", flush=True)
@@ -121,6 +124,18 @@ async def test_status_combines_the_operator_status_and_a_node_status(
     document = json.loads((await asyncio.to_thread(cluster.invoke, "status", "-o", "json")).stdout)
     assert document["node_id"] == "v0"
     assert document["local_world"]["conditions"] == harness.world["conditions"]
+
+
+async def test_status_shows_modules_and_works_without_their_crd(cluster: Cluster) -> None:
+    status = module_status(Blocked("BuildFailed", "town.py:3", stalled=True), generation=1, previous={}, now_ms=0)
+    common = {"kind": "WorldModule", "spec": {"world": "aurora"}, "status": status}
+    modules = [{**common, "metadata": {"name": f"m{number}", "generation": number}} for number in (1, 2)]
+    cluster.says["objects"] = {**objects(await running(1)), "pods": [], "worldmodules.agentworld.dev": modules}
+    shown = (await asyncio.to_thread(cluster.invoke, "status")).stdout
+    assert "BuildFailed: WorldModule m1: town.py:3" in shown
+    assert "Deploying: WorldModule m2" in shown
+    cluster.says["refuses"] = {"worldmodules.agentworld.dev": "error: the server doesn't have a resource type"}
+    assert "World aurora: ready" in (await asyncio.to_thread(cluster.invoke, "status")).stdout
 
 
 async def test_status_without_a_running_node_shows_the_operator_status(
