@@ -9,12 +9,11 @@ import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-from town import GOODS
-
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.errors import AgentWorldError
 
+GOODS = ["bread", "wood", "wool"]  # as in town.py, which is not imported so that agents can be deployed without it
 NEW = {"goods": {}, "news": "", "houses": 0}
 
 

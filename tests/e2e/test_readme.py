@@ -51,7 +51,7 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
     return output
 
 
-def test_readme_commands_create_a_world_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
+def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
     aurora = RunningWorld(namespace, "aurora")
     run_commands(namespace, "Create a world")
     assert namespace.is_true("world", "aurora", "Ready")
@@ -60,6 +60,9 @@ def test_readme_commands_create_a_world_and_rotate_and_revoke_a_key(namespace: N
     url, pods = aurora.gateway_url(), aurora.pod_identities()
     old_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
     asyncio.run(act(url))
+
+    run_commands(namespace, "Deploy rules")
+    assert namespace.status("worldmodule", "town")["version"] == "1.0.0"
 
     run_commands(namespace, "Rotate a key")
     new_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]

@@ -1,0 +1,40 @@
+# Forty agents in one pod. Their keys derive from the Secret town-folk, so a new pod controls the same agents.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: folk
+spec:
+  replicas: 1
+  strategy: {type: Recreate}  # two pods would act for the same agents
+  selector:
+    matchLabels: {app.kubernetes.io/name: folk}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: folk}
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: folk
+          image: agent-world/node
+          command: [tini, --, python, /app/folk.py, --wait]
+          env:
+            - {name: AGENTWORLD_GATEWAY, value: "http://town-gateway:8080"}
+            - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
+          resources:
+            requests: {cpu: 20m, memory: 64Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: source, mountPath: /app, readOnly: true}
+            - {name: keys, mountPath: /keys, readOnly: true}
+      volumes:
+        - name: source
+          configMap: {name: folk-src}
+        - name: keys
+          secret: {secretName: town-folk}

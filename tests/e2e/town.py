@@ -1,0 +1,115 @@
+"""A git repository with examples/gitops, and the town that it deploys."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_client.gateway import GatewayClient
+from tests.e2e.kube import REPOSITORY, Body, Namespace, RunningWorld
+from tests.e2e.test_faults import wait_for_commit
+from tests.e2e.traffic import Traffic, assert_each_once
+
+RULES = "town/town.py"
+MODULES = "gitops/rules.yaml"
+HARVEST = "add(person(action.actor), goods, 1)"
+
+
+class Town(RunningWorld):
+    """The World of examples/gitops, which the test changes by commits to a copy of the example."""
+
+    def __init__(self, namespace: Namespace, repository: Path):
+        super().__init__(namespace, "town")
+        self.repository = repository
+        for example in ("gitops", "town"):
+            shutil.copytree(REPOSITORY / "examples" / example, repository / example)
+        self.git("init", "--initial-branch=main")
+        self.git("add", ".")
+        self.git("commit", "-m", "Add the town")
+
+    @cached_property
+    def url(self) -> str:
+        return self.gateway_url()
+
+    def git(self, *words: str) -> None:
+        """Run git in the repository, without the developer's configuration."""
+        command = ["git", "-c", "user.name=Ada", "-c", "user.email=ada@example.com", *words]
+        environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+        subprocess.run(command, cwd=self.repository, env=environment, stdout=subprocess.DEVNULL, check=True)
+
+    def sync(self) -> None:
+        self.namespace.kubectl("apply", "-k", str(self.repository / "gitops"))
+
+    def edit(self, file: str, old: str, new: str) -> int:
+        """Replace the first occurrence of a text, commit and apply the change, and return its line number."""
+        path = self.repository / file
+        before, found, after = path.read_text(encoding="utf-8").partition(old)
+        assert found, f"{file} does not contain {old!r}"
+        path.write_text(before + new + after, encoding="utf-8")
+        self.git("commit", "-am", f"Edit {file}")
+        self.sync()
+        return before.count("\n") + 1
+
+    def set_harvest(self, amount: object) -> int:
+        """Change the original rule ``town.work`` to yield this amount, and return the edited line's number."""
+        return self.edit(RULES, HARVEST, HARVEST.replace("1", str(amount)))
+
+    def revert(self) -> None:
+        self.git("revert", "--no-edit", "HEAD")
+        self.sync()
+
+    def module(self) -> Body:
+        """Return the status of the WorldModule ``town``."""
+        return self.namespace.status("worldmodule", "town")
+
+    def wait_module(self, condition: str = "Ready", *, name: str = "town") -> float:
+        """Wait until a WorldModule's condition is True for its current generation, and return the elapsed seconds."""
+        return self.wait(f"{name} is {condition}", lambda: self.namespace.is_true("worldmodule", name, condition))
+
+    def read(self, method: str, *arguments: str) -> Any:
+        """Call a method of GatewayClient."""
+
+        async def call() -> Any:
+            async with GatewayClient(self.url) as client:
+                return await getattr(client, method)(*arguments)
+
+        return asyncio.run(call())
+
+    def goods(self, name: str) -> int:
+        """Return the number of goods that an agent owns."""
+        return sum(self.read("rows", "town", "people", name)[name]["goods"].values())
+
+    def harvest(self, name: str) -> int:
+        """Have a new agent work once, and return the number of goods that the active rules give it."""
+
+        async def work() -> None:
+            async with connect(self.url, key=keys.generate(), agent=name) as worker:
+                await worker.register()
+                await worker.act("town.work")
+
+        asyncio.run(work())
+        return self.goods(name)
+
+    @contextmanager
+    def under_load(self) -> Iterator[Traffic]:
+        """Submit actions around the block, then check that each acknowledged action is in the ledger once."""
+        with Traffic(self.url) as traffic:
+            wait_for_commit(self, traffic)
+            yield traffic
+            wait_for_commit(self, traffic)
+        assert_each_once(self.url, traffic.committed)
+
+    def verify_replay(self) -> None:
+        """Run ``agentworld verify --replay``, which must succeed."""
+        command = [sys.executable, "-m", "agentworld_node", "verify", "--replay", "--gateway", self.url]
+        subprocess.run(command, env={**os.environ, "XDG_DATA_HOME": str(self.repository / "data")}, check=True)
