@@ -32,6 +32,8 @@ async def report_module(
         now_ms=context.now_ms(),
         download=download,
     )
+    for row in status["conditions"]:
+        row["observedGeneration"] = status["observedGeneration"]
     status["summary"] = _summarize(status)
     event = _event_for(status)
     events = [event] if event is not None and event != _event_for(previous) else []

@@ -311,6 +311,12 @@ async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster: Cluster,
     assert cluster.harness.status("WorldModule", "town")["observedGeneration"] == 1
 
 
+async def test_conditions_name_the_generation_that_they_describe(cluster: Cluster) -> None:
+    await cluster.settle()
+    rows = cluster.harness.status("WorldModule", "town")["conditions"]
+    assert {row.get("observedGeneration") for row in rows} == {1}
+
+
 async def test_a_module_is_not_ready_without_its_world(cluster: Cluster) -> None:
     await cluster.settle()
     cluster.harness.nodes.unreachable = ["aurora-0"]
