@@ -55,6 +55,7 @@ nav:
   - Operations:
       - operations/operator.md
       - operations/managing-worlds.md
+      - operations/gitops.md
       - operations/agents-on-kubernetes.md
       - operations/tls-and-authentication.md
       - operations/scaling.md
