@@ -131,7 +131,6 @@ def kill_operator_after(town: Town, wait_for_step: Callable[[], object]) -> None
     (pod,) = cluster.operator_pods()
     wait_for_step()
     signal_pod(pod, signal.SIGKILL)
-    print(f"killed the operator with {count_proposals(town)} proposals in the ledger")
     # Skip two delays: the kubelet's restart backoff, and the expiry of the dead operator's Lease.
     cluster.kill_operator()
     town.namespace.kubectl("delete", "lease", LEASE, "--ignore-not-found")
