@@ -26,12 +26,12 @@ from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTim
 from agentworld_operator.fence import fenced
 from agentworld_operator.kube import OWN_KINDS, REQUIRED_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
-from agentworld_operator.modules.access import LedgerAccess
 from agentworld_operator.modules.controller import ModuleController
 from agentworld_operator.plan.pod_state import is_status_current
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
+from agentworld_operator.reconcile.ledger_access import LedgerAccess
 from agentworld_operator.reconcile.report import report_failure
 from agentworld_operator.reconcile.world import Outcome, needs_reconcile, reconcile_world
 from agentworld_operator.resources.objects import Object, digest_of, label, uid_of

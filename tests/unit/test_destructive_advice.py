@@ -112,6 +112,7 @@ HARMLESS = (
     "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
     "Kubernetes would delete them again",
     "docs/operations/managing-worlds.md for how to delete the old world",
+    "delete the record that contains it",  # an unreadable deployment checkpoint; the module's data is in the ledger
     "--force-reinstall",
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",

@@ -46,5 +46,5 @@ def parse_checkpoint(text: str, revision: str) -> Checkpoint:
             refusal=str(stored["refusal"]),
         )
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        remedy = "delete the record that contains it, which deploys the module again"
+        remedy = "delete the record that contains it, which deploys the module again and overwrites drift"
         raise InvalidField("is damaged", field="deployment checkpoint", value=text, remedy=remedy) from error

@@ -9,9 +9,7 @@ from agentworld_control import conditions
 from agentworld_control.conditions import READY, RECONCILING, STALLED, Condition, false, kstatus_conditions, true
 from agentworld_control.modules.plan import Deployment
 from agentworld_core.dataclass import dataclass
-
-REAPPLY_ANNOTATION = "agentworld.dev/reapply"
-"""Changing this annotation of a WorldModule deploys it again after drift, a rejection or a refusal."""
+from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 
 _REAPPLY = f"change the source, or set the annotation {REAPPLY_ANNOTATION} to a new value"
 _STALLED_MESSAGES = {

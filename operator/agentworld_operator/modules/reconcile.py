@@ -25,12 +25,12 @@ from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import World, WorldModule, parse_manifest
 from agentworld_operator.errors import AlreadyExists, KubernetesError, NotLeading, describe_error
-from agentworld_operator.modules.access import LedgerAccess, connect_to_ledger
 from agentworld_operator.modules.build import ModuleBuild
 from agentworld_operator.modules.report import report_module
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.report import degraded_reason_of
 from agentworld_operator.resources.objects import Object, digest_of, files_of, is_deleting, metadata_of, name_of
@@ -280,7 +280,7 @@ def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:
 def _describe_failure(error: Exception) -> Blocked:
     """Return the state of a module whose reconcile has raised."""
     if isinstance(error, AlreadyExists):
-        message = f"{error}. If this persists, delete that object"
+        message = f"{error}. The operator retries automatically. If this persists, check which tool created it"
         return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
     if isinstance(error, KubernetesError) and error.is_rejection:
         message = f"{error}. Check the namespace's quota and admission policies. The operator retries automatically"

@@ -46,7 +46,7 @@ def _artifact_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iter
         return
     message = (
         f"these files differ from the genesis, which cannot be changed: {listing(facts.changed_artifacts)}. Use a"
-        " WorldModule with its own ConfigMap to change the rules, and revert or delete these files"
+        " WorldModule with its own ConfigMap to change the rules, and revert these files"
     )
     others = [item.message for item in findings if item.type == reasons.FIELDS_EFFECTIVE]
     yield false(reasons.FIELDS_EFFECTIVE, reasons.CONFIG_MAP_CHANGED, ". Also, ".join([message, *others]))

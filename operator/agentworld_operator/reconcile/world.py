@@ -35,7 +35,6 @@ from collections.abc import Mapping
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
-from agentworld_operator.modules.access import LedgerAccess, build_ledger_access
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
@@ -49,6 +48,7 @@ from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, build_ledger_access
 from agentworld_operator.reconcile.membership import (
     advance_membership,
     build_party_card,
