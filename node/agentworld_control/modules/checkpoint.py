@@ -14,6 +14,7 @@ class Checkpoint:
     """The progress of one revision of a module's source. Without it, the revision is simply deployed again."""
 
     revision: str = ""
+    owns_module: bool = False  #: whether an earlier revision became active
     active_since: int | None = None  #: the height at which this revision became active
     proposal: int = 0
     proposal_height: int = 0  #: distinguishes the proposal from another one with the same number after a restore
@@ -28,14 +29,15 @@ class Checkpoint:
         return json.dumps(dataclasses.asdict(self), sort_keys=True)
 
 
-def parse_checkpoint(text: str, revision: str) -> Checkpoint:
-    """Return the stored checkpoint if it belongs to ``revision``, or else a new one."""
+def parse_checkpoint(text: str) -> Checkpoint:
+    """Return the stored checkpoint, or an empty one if the text is empty."""
+    if not text:
+        return Checkpoint()
     try:
-        stored = json.loads(text or "{}")
-        if stored.get("revision") != revision:
-            return Checkpoint(revision=revision)
+        stored = json.loads(text)
         return Checkpoint(
-            revision=revision,
+            revision=str(stored["revision"]),
+            owns_module=bool(stored["owns_module"]),
             active_since=None if stored["active_since"] is None else int(stored["active_since"]),
             proposal=int(stored["proposal"]),
             proposal_height=int(stored["proposal_height"]),
@@ -45,6 +47,6 @@ def parse_checkpoint(text: str, revision: str) -> Checkpoint:
             refusal_code=str(stored["refusal_code"]),
             refusal=str(stored["refusal"]),
         )
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
+    except (ValueError, TypeError, KeyError) as error:
         remedy = "delete the record that contains it, which deploys the module again and overwrites drift"
         raise InvalidField("is damaged", field="deployment checkpoint", value=text, remedy=remedy) from error

@@ -12,17 +12,18 @@ from dataclasses import replace
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import commit_all
+from agentworld_client.governance import commit_all, read_record
 from agentworld_client.proposal_diff import changes_for_clients
 from agentworld_client.submit import Agent
 from agentworld_control.conditions import DRIFTED
 from agentworld_control.modules.build import BuiltModule
-from agentworld_control.modules.checkpoint import parse_checkpoint
+from agentworld_control.modules.checkpoint import Checkpoint, parse_checkpoint
 from agentworld_control.modules.ledger import Target, read_ledger
 from agentworld_control.modules.plan import Action, Deployment, Helper, attempt_fingerprint, plan_deployment
 from agentworld_core.errors import Busy
 from agentworld_core.hashing import content_id
 from agentworld_core.signing import Ed25519Signer
+from agentworld_core.world.modules.state_records import APPLIED, ProposalRecord
 
 AGENT_PREFIX = "deploy-"
 DELETED = "its WorldModule was deleted"
@@ -64,12 +65,16 @@ async def deactivate_module(
     *,
     signers: Sequence[Ed25519Signer],
     reason: str = DELETED,
+    only_if_owned: bool = True,
     checkpoint: str = "",
     save: Save | None = None,
     prefix: str = AGENT_PREFIX,
 ) -> Deployment:
-    """Deactivate a module and reject our open proposals for it, like ``deploy_module``. Its state and rows are kept."""
-    target = Target(module_id=module_id, reason=reason)
+    """Deactivate a module and reject our open proposals for it, like ``deploy_module``. Its state and rows are kept.
+
+    With ``only_if_owned``, the module stays active unless ``checkpoint`` shows that the caller's code has been active.
+    """
+    target = Target(module_id=module_id, reason=reason, only_if_owned=only_if_owned)
     return await _converge(
         client, target, signers=signers, manual=False, revision="inactive", stored=checkpoint, save=save, prefix=prefix
     )
@@ -98,7 +103,7 @@ async def _converge(
 ) -> Deployment:
     keys = {signer.key_id: signer for signer in signers}
     helpers = [helper for key_id in sorted(keys) for helper in create_helpers(keys[key_id], prefix)]
-    checkpoint = parse_checkpoint(stored, revision)
+    checkpoint = await _load_checkpoint(client, stored, revision=revision)
     submitted: list[Sequence[Action]] = []
     for _ in range(MAX_ROUNDS):
         view = await read_ledger(client, target, followed=checkpoint.proposal)
@@ -128,6 +133,18 @@ async def _converge(
                     checkpoint, refused_attempt=fingerprint, refusal_code=error.code, refusal=str(error)
                 )
     raise Busy(f"other proposals kept interrupting the deployment of {target.module_id}", remedy="try again later")
+
+
+async def _load_checkpoint(client: GatewayClient, stored: str, *, revision: str) -> Checkpoint:
+    """Return the stored checkpoint of ``revision``, or a new one that keeps only the ownership of the module."""
+    previous = parse_checkpoint(stored)
+    if previous.revision == revision:
+        return previous
+    # The proposal may have been applied after the checkpoint was stored.
+    proposal = await read_record(client, ProposalRecord, previous.proposal) if previous.proposal else None
+    was_applied = proposal is not None and (proposal.tick, proposal.state) == (previous.proposal_height, APPLIED)
+    was_active = previous.active_since is not None or was_applied
+    return Checkpoint(revision=revision, owns_module=previous.owns_module or was_active)
 
 
 async def _submit(

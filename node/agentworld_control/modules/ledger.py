@@ -35,6 +35,7 @@ class Target:
     module_id: str
     module: BuiltModule | None = None
     reason: str = ""
+    only_if_owned: bool = False  #: whether to leave a module active that this deployment has never activated
 
 
 @dataclass(frozen=True)

@@ -89,6 +89,9 @@ def plan_deployment(
 ) -> Plan:
     """Plan the actions for the next block. ``prefix`` starts the IDs of our helpers, including those of former keys."""
     helpers = [helper for helper in helpers if helper.key_id in view.governance.key_ids]
+    if target.only_if_owned and not checkpoint.owns_module:
+        # A user who deletes a resource to cancel its first proposal must not lose the rules that ran before it.
+        view = replace(view, changes={})
     proposal = next((item for item in view.proposals if _reaches_target(item, view)), None)
     state = Deployment(
         reason=conditions.DEPLOYING,
@@ -98,11 +101,10 @@ def plan_deployment(
     )
     followed = view.followed if view.followed and view.followed.tick == checkpoint.proposal_height else None
     if not view.changes:
-        state = replace(state, reason=conditions.ACTIVE if target.module else conditions.INACTIVE)
+        state = replace(state, reason=conditions.ACTIVE if view.active_version else conditions.INACTIVE)
         was_applied = followed is not None and followed.state == APPLIED
-        checkpoint = replace(
-            checkpoint, active_since=view.switch_height, proposal=checkpoint.proposal if was_applied else 0
-        )
+        active_since = view.switch_height if target.module else None
+        checkpoint = replace(checkpoint, active_since=active_since, proposal=checkpoint.proposal if was_applied else 0)
     elif target.module and _has_drifted(view, checkpoint, followed):
         return Plan(replace(state, reason=conditions.DRIFTED), checkpoint)
     elif followed and followed.state == REJECTED and followed.reason != SUPERSEDED:

@@ -368,3 +368,25 @@ async def test_the_status_is_stable_and_keeps_the_active_version_after_a_failed_
     failed = status_of(Blocked("BuildFailed", "line 3", stalled=True), status, source_hash="broken")
     assert (failed["version"], failed["sourceHash"]) == ("1.0.0", "first")
     assert true_conditions(Blocked("Hibernated", "")) == []
+
+
+@pytest.mark.parametrize("has_proposed", [False, True])
+async def test_deleting_a_deployment_that_never_became_active_keeps_the_running_rules(
+    world: World, has_proposed: bool
+) -> None:
+    running = await ControlPlane(world).reaches("Active", FIRST)
+    plane = ControlPlane(world)
+    if has_proposed:
+        await plane.reaches("ApprovalPending", SECOND, manual=True)
+    state = await plane.reaches("Active", None)
+    assert (state.is_done, state.version) == (True, running.version)
+    assert await world.proposals() == (["applied", "rejected"] if has_proposed else ["applied"])
+
+
+async def test_deletion_deactivates_code_that_was_applied_while_the_control_plane_was_down(world: World) -> None:
+    plane, person = ControlPlane(world), await world.person()
+    pending = await plane.reaches("ApprovalPending", FIRST, manual=True)
+    await person.approve(pending.proposal)
+    await person.apply(pending.proposal)
+    await plane.reaches("ApprovalPending", SECOND, manual=True)
+    await plane.reaches("Inactive", None)

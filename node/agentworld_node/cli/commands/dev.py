@@ -389,6 +389,7 @@ class _DevSession:
                 module.module_id,
                 signers=self._signers,
                 reason="agentworld dev --prune",
+                only_if_owned=False,
                 prefix=DEV_AGENT_PREFIX,
             )
             await self._require_done(state)
