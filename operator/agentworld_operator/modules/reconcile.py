@@ -71,7 +71,7 @@ async def reconcile_modules(
         message = f"World {world_name} does not exist in this namespace. Create it"
         for raw in resources:
             await report_module(context, raw, Blocked(reason=reasons.WORLD_MISSING, message=message))
-        return ModulesOutcome()
+        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if resources else None)
     world = _parse_running_world(raw_world)
     if isinstance(world, Blocked):
         for raw in resources:
@@ -163,7 +163,7 @@ class _Reconcile:
         build = await self._prepare_build(raw, owner)
         if isinstance(build, Blocked):
             await report_module(self._context, raw, build)
-            return None
+            return None if build.stalled else RETRY_SECONDS
         built = await build.advance()
         if isinstance(built, Blocked):
             await report_module(self._context, raw, built)
@@ -228,7 +228,7 @@ class _Reconcile:
 
         record = self._store.record(module_id)
         checkpoint = record.checkpoint if record.genesis_hash == access.genesis_hash else ""
-        await save(checkpoint)  # from here on, deleting the resource deactivates the module
+        await save(checkpoint)  # from here on, a deletion of the resource must be reconciled with the ledger
         try:
             async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
                 return await step(client, signers=access.signers, checkpoint=checkpoint, save=save)
@@ -256,7 +256,7 @@ class _Reconcile:
         state = outcome.message if isinstance(outcome, Blocked) else describe_deployment(outcome)
         notice = f"the WorldModule of module {module_id} was deleted: {state}"
         if isinstance(outcome, Deployment) and outcome.is_done:
-            await post_event(self._context, self._raw_world, EventRecord(reasons.INACTIVE, notice))
+            await post_event(self._context, self._raw_world, EventRecord(outcome.reason, notice))
             await self._store.delete_record(module_id)
         elif notice != record.notice and outcome.reason != reasons.DEPLOYING:
             event = EventRecord(reasons.DEACTIVATION_PENDING, notice, type=WARNING)

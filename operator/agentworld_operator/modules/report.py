@@ -10,6 +10,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, module_status
 from agentworld_core.manifests.statuses import WorldModuleStatus
+from agentworld_operator.plan.kstatus import Progress, status_with_progress
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import NORMAL, WARNING, EventRecord, condition_of
 from agentworld_operator.reconcile.report import write_status
@@ -17,6 +18,7 @@ from agentworld_operator.resources.objects import Object
 from agentworld_operator.resources.status import fit_to_schema, without_empty
 
 _ANNOUNCED_REASONS = (reasons.ACTIVE, reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING)
+_MISSING_REFERENCES = (reasons.WORLD_MISSING, reasons.SOURCE_MISSING)
 
 
 async def report_module(
@@ -32,6 +34,10 @@ async def report_module(
         now_ms=context.now_ms(),
         download=download,
     )
+    if isinstance(outcome, Blocked) and outcome.reason in _MISSING_REFERENCES and not outcome.stalled:
+        # The object may be applied a moment after the WorldModule, so its absence gets a grace period.
+        ready = reasons.false(reasons.READY, outcome.reason, outcome.message)
+        status |= status_with_progress(stored, [ready], Progress(faults=[ready]), now_ms=context.now_ms())
     for row in status["conditions"]:
         row["observedGeneration"] = status["observedGeneration"]
     status["summary"] = _summarize(status)

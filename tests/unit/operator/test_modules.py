@@ -285,7 +285,7 @@ async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster: Clu
     assert cluster.state() == "Stalled SourceMissing"
     cluster.kube.remove("ConfigMap", "src")
     await cluster.settle()
-    assert cluster.state() == "Reconciling SourceMissing"
+    assert cluster.state() == "Stalled SourceMissing"  # a stalled module gets no new grace period
     cluster.apply(fromTheFuture=True)
     await cluster.settle()
     assert (cluster.state(), cluster.active) == ("Stalled InvalidSpec", {"town": "one"})
@@ -424,3 +424,19 @@ async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(clust
         release.set()
         await eventually(lambda: operator._modules.queue.done > 0)
         assert cluster.active == {}
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "reason"), [("ConfigMap", "src", "SourceMissing"), ("World", "aurora", "WorldMissing")]
+)
+async def test_a_missing_reference_stalls_after_a_grace_period(
+    cluster: Cluster, kind: str, name: str, reason: str
+) -> None:
+    cluster.kube.remove(kind, name)
+    await cluster.settle()
+    assert cluster.state() == f"Reconciling {reason}"
+    outcome = await reconcile.reconcile_modules(cluster.harness.context, "default", world_name="aurora", access=None)
+    assert outcome.requeue_seconds is not None
+    cluster.harness.now_ms += 31_000
+    await cluster.settle()
+    assert cluster.state() == f"Stalled {reason}"
