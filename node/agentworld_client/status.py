@@ -382,6 +382,8 @@ class NodeStatus:
     open_proposals: tuple[OpenProposal, ...] = _json_field(_proposals)
     evidence: tuple[EvidenceSummary, ...] = _json_field(_evidence)
     alerts: AlertsState = _json_field(_parser_for(AlertsState))
+    access_revision: str = _json_field(_text)
+    """The revision of the access policy that the node enforces; empty if it has none."""
 
     @property
     def in_sync(self) -> bool:

@@ -15,11 +15,13 @@ import logging
 import math
 import random
 import re
+import ssl
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 
 import aiohttp
 
+from agentworld_client.credentials import Credentials, find_credentials
 from agentworld_client.errors import (
     GatewayError,
     GatewayUnreachable,
@@ -60,6 +62,7 @@ class HttpTransport:
         max_answer_bytes: int,
         follow_redirects: bool,
         connections: int,
+        credentials: Credentials | None,
     ):
         self.url, *self._other_urls = checked_addresses(url)
         self.patience = patience
@@ -69,6 +72,7 @@ class HttpTransport:
         self.max_answer_bytes = max_answer_bytes
         self._follow_redirects = follow_redirects
         self._connections = connections
+        self._credentials = credentials
         self._jitter = random.Random()  # noqa: S311 - jitter for retries, not cryptography
         self.retries = 0  # counts repeated requests; the failed attempt may have reached the gateway
         self._paused_at = -math.inf  # when a gateway last reported that the world is paused
@@ -143,7 +147,7 @@ class HttpTransport:
         """
         if data is not None:
             headers = {**headers, "Content-Type": CBOR}
-        session = self._require_session()
+        session, credentials = self._require_session(), self._credentials or find_credentials(url)
         # A large body is streamed in chunks, so that writing it does not block the event loop.
         stream = io.BytesIO(data) if data is not None and len(data) > _MAX_UNSTREAMED_BODY_BYTES else data
         try:
@@ -151,9 +155,9 @@ class HttpTransport:
                 method,
                 url + path,
                 data=stream,
-                headers=headers,
+                headers=_with_token(headers, credentials),
                 timeout=self._timeout,
-                ssl=_ssl_option(url),
+                ssl=_ssl_option(url, credentials.tls),
                 allow_redirects=self._follow_redirects,
             ) as response:
                 body = await read_body(response, self.max_answer_bytes)
@@ -167,11 +171,13 @@ class HttpTransport:
 
     def open_stream(self, url: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Start a GET request whose response may last indefinitely. It times out after a minute without data."""
+        credentials = self._credentials or find_credentials(url)
+        headers = {"Accept-Encoding": "identity"}  # agents are many and nearby: not worth compressing
         return self._require_session().get(
             url + path,
-            headers={"Accept-Encoding": "identity"},  # agents are many and nearby: not worth compressing
+            headers=_with_token(headers, credentials),
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60),
-            ssl=_ssl_option(url),
+            ssl=_ssl_option(url, credentials.tls),
             allow_redirects=self._follow_redirects,
         )
 
@@ -181,15 +187,21 @@ class HttpTransport:
         return self._session
 
 
+def _with_token(headers: Mapping[str, str], credentials: Credentials) -> Mapping[str, str]:
+    return {**headers, "Authorization": f"Bearer {credentials.token}"} if credentials.token else headers
+
+
 @functools.lru_cache(maxsize=64)  # aiohttp reuses a connection only for the same Fingerprint object
-def _ssl_option(url: str) -> aiohttp.Fingerprint | bool:
+def _ssl_option(
+    url: str, tls: ssl.SSLContext | aiohttp.Fingerprint | None
+) -> ssl.SSLContext | aiohttp.Fingerprint | bool:
     """Return the ``ssl`` argument of aiohttp for a URL.
 
-    An invitation link pins a certificate by its fingerprint. For any other URL the result is True, which selects the
-    system's trust store.
+    An invitation link pins a certificate by its fingerprint. For any other URL the result is ``tls``, or else True,
+    which selects the system's trust store.
     """
     match = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
-    return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{match[1]}=")) if match else True
+    return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{match[1]}=")) if match else tls or True
 
 
 async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:

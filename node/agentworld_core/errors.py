@@ -29,7 +29,9 @@ __all__ = [
     "ReceiptPruned",
     "StateMismatch",
     "TimedOut",
+    "TlsRequired",
     "TooLarge",
+    "Unauthenticated",
     "Unauthorized",
     "Unsupported",
     "WrongWorld",
@@ -149,8 +151,22 @@ class InvalidSignature(AgentWorldError):
     http_status = 401
 
 
+class TlsRequired(AgentWorldError):
+    """The request used plain HTTP, but the port serves only HTTPS."""
+
+    code = "tls_required"
+
+
+class Unauthenticated(AgentWorldError):
+    """The request needs a bearer token, but has none or an invalid one."""
+
+    code = "unauthenticated"
+    wire = "ERR_UNAUTHORIZED"
+    http_status = 401
+
+
 class Unauthorized(AgentWorldError):
-    """The signer is known, but is not allowed to perform this operation."""
+    """The signer or the token is known, but is not allowed to perform this operation."""
 
     code = "unauthorized"
     wire = "ERR_UNAUTHORIZED"

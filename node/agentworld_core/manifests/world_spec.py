@@ -9,6 +9,8 @@ from typing import Annotated, Any, ClassVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.ids import check_peer_id
+from agentworld_core.manifests.access_spec import AccessSpec, TlsSpec
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
 from agentworld_core.manifests.fields import (
@@ -530,6 +532,12 @@ class GatewaySpec(FollowerSpec):
     #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs locally
     #: under `agentworld up`, such as aurora.test. On Kubernetes, the gateway accepts every host name.
     hosts: Annotated[tuple[str, ...], unique_strings(_host_name, 16), NoServerDefault()] = ()
+    #: Serve HTTPS instead of plain HTTP on gateways and observers. While there is no usable certificate, they accept no
+    #: client connections.
+    tls: TlsSpec | None = None
+    #: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and the control routes
+    #: then move to the internal port. If omitted, every client may use every route.
+    access: AccessSpec | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -540,6 +548,14 @@ class ObserversSpec(FollowerSpec):
     #: Service that exposes these pods. With the type NodePort or LoadBalancer, it also exposes the peer port, so that
     #: observers outside the cluster can follow the world.
     service: ObserverServiceSpec = ObserverServiceSpec()
+
+
+_peer_id = text(
+    64,
+    check_peer_id,
+    pattern="^12D3KooW[1-9A-HJ-NP-Za-km-z]{44}$",
+    mismatch="is not a peer id: it has 52 characters and starts with 12D3KooW",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -560,6 +576,11 @@ class NetworkSpec:
     #: change takes effect without a restart. By default, libp2p is enabled if the genesis has protocol version 2 or
     #: lower.
     libp2p: bool | None = None
+    #: Nodes that may connect to the peer port, where they can read the whole world and submit actions. Members admits
+    #: only the validators in the membership directory, this World's own nodes, and allowedPeers. Defaults to Anyone.
+    peers: Annotated[str, choice("Anyone", "Members"), NoServerDefault()] = "Anyone"
+    #: Peer ids of further nodes that may connect if peers is Members, such as external observers or a joining party.
+    allowed_peers: Annotated[tuple[str, ...], unique_strings(_peer_id, 256), NoServerDefault()] = ()
 
     def is_libp2p_enabled(self, genesis_protocol_version: int) -> bool:
         """Return whether nodes enable the libp2p transport.
@@ -770,6 +791,11 @@ class WorldSpec:
         if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
             message = "a single party cannot roll back a shared world or replace its keys"
             raise InvalidField(message, field="restore", remedy="remove height and newKeys")
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether the world uses TLS, access control or a closed peer network. Its nodes then need an access file."""
+        return self.gateway.tls is not None or self.gateway.access is not None or self.network.peers == "Members"
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:

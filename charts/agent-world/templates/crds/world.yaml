@@ -3276,6 +3276,110 @@ spec:
                       x-kubernetes-validations:
                       - rule: self.matches(r'^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
                         message: 'is not a valid host name: use lower-case letters, digits, ''-'' and ''.'', without a port'
+                  tls:
+                    description: Serve HTTPS instead of plain HTTP on gateways and observers. While there is no usable certificate,
+                      they accept no client connections.
+                    type: object
+                    required: [secretRef]
+                    properties:
+                      secretRef:
+                        description: Secret of the type kubernetes.io/tls, with the certificate chain in tls.crt and the private
+                          key in tls.key. A renewed certificate is loaded without a restart.
+                        type: object
+                        required: [name]
+                        properties:
+                          name:
+                            description: Name of the Secret, in the namespace of this resource.
+                            type: string
+                            maxLength: 253
+                            minLength: 1
+                  access:
+                    description: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and
+                      the control routes then move to the internal port. If omitted, every client may use every route.
+                    type: object
+                    properties:
+                      anonymous:
+                        description: Role of clients without a token. None rejects their requests, Read allows reading the
+                          whole world, and Submit also allows submitting signed actions.
+                        type: string
+                        maxLength: 32
+                        enum: [None, Read, Submit]
+                        default: None
+                      tokens:
+                        description: Bearer tokens that clients can present. Removing a token from the list revokes it, also
+                          on open event streams.
+                        type: array
+                        maxItems: 64
+                        x-kubernetes-list-type: map
+                        x-kubernetes-list-map-keys: [name]
+                        items:
+                          description: A named bearer token, and the role of the clients that present it.
+                          type: object
+                          required: [name, role]
+                          properties:
+                            name:
+                              description: Name of the token. It is not secret, and appears in errors, metrics and the status.
+                              type: string
+                              maxLength: 40
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                                message: 'is not a valid token name: use up to 40 lower-case letters, digits and ''-'', such
+                                  as team'
+                            role:
+                              description: Role of the token. Read allows reading the whole world. Submit also allows submitting
+                                signed actions.
+                              type: string
+                              maxLength: 32
+                              enum: [Read, Submit]
+                            secretRef:
+                              description: Secret entry that holds the token. If the Secret also has the entry previous, that
+                                value is accepted as well, which lets you rotate the token with an overlap. If omitted, a
+                                token is generated and stored in the Secret <world>-token-<name>, under the key token.
+                              type: object
+                              required: [name]
+                              properties:
+                                name:
+                                  description: Name of the Secret, in the namespace of this resource.
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                key:
+                                  description: Key of the entry in the Secret that holds the value.
+                                  type: string
+                                  maxLength: 253
+                                  x-kubernetes-validations:
+                                  - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                                    message: 'is not a valid Secret or ConfigMap key: use letters, digits, ''-'', ''.'' and
+                                      ''_'''
+                                  default: token
+                            generation:
+                              description: Increase this number to rotate a generated token. The old value remains valid for
+                                the duration of overlap.
+                              type: integer
+                              format: int32
+                              minimum: 1
+                              maximum: 1000000
+                              default: 1
+                            overlap:
+                              description: How long the old value of a generated token remains valid after a rotation. Set
+                                it to 0s to revoke the old value. A duration such as 500ms, 15s, 1m30s or 24h.
+                              type: string
+                              minLength: 2
+                              maxLength: 32
+                              x-kubernetes-validations:
+                              - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                                  || (duration(self) == duration('0s') || duration(self) >= duration('1s') && duration(self)
+                                  <= duration('8760h'))
+                                message: must be between 1s and 8760h, or 0s
+                              - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                                message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s
+                                  or 500ms'
+                              default: 24h
+                          x-kubernetes-validations:
+                          - rule: '!has(self.secretRef) || !has(self.generation) || self.generation == 1'
+                            message: 'generation applies only to generated tokens: rotate a token with a secretRef by editing
+                              its Secret'
+                            fieldPath: .generation
                 default: {}
               observers:
                 description: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
@@ -4567,6 +4671,25 @@ spec:
                       for libp2p clients. A change takes effect without a restart. By default, libp2p is enabled if the genesis
                       has protocol version 2 or lower.
                     type: boolean
+                  peers:
+                    description: Nodes that may connect to the peer port, where they can read the whole world and submit actions.
+                      Members admits only the validators in the membership directory, this World's own nodes, and allowedPeers.
+                      Defaults to Anyone.
+                    type: string
+                    maxLength: 32
+                    enum: [Anyone, Members]
+                  allowedPeers:
+                    description: Peer ids of further nodes that may connect if peers is Members, such as external observers
+                      or a joining party.
+                    type: array
+                    maxItems: 256
+                    x-kubernetes-list-type: set
+                    items:
+                      type: string
+                      maxLength: 64
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^12D3KooW[1-9A-HJ-NP-Za-km-z]{44}$')
+                        message: 'is not a peer id: it has 52 characters and starts with 12D3KooW'
                 default: {}
               logging:
                 description: Logging settings of the nodes.

@@ -1,0 +1,275 @@
+"""The access policy of a protected world, and the decision whether a client may use a route.
+
+A world is *protected* if its World sets ``gateway.tls``, ``gateway.access`` or ``network.peers: Members``. The control
+plane then writes an ``AccessPolicy`` into one file, which every node reloads while it runs. A single file changes
+atomically, so a node never sees a new certificate with an old private key. The file holds only the digests of tokens.
+
+The nodes of a protected world have a second HTTP port, the *internal port*. It always uses TLS, and apart from probes
+and metrics it serves only clients that hold the world's ``InternalKey``.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import functools
+import hashlib
+import hmac
+import json
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import Unauthenticated, Unauthorized
+from agentworld_core.manifests.fields import (
+    InvalidManifest,
+    as_manifest,
+    choice,
+    integer,
+    items,
+    matching,
+    prune_to_schema,
+    read_spec,
+    redacted,
+    section,
+    text,
+    unique_strings,
+)
+
+ACCESS_FILE = "access.json"
+"""The name of the file that holds the ``AccessPolicy``."""
+INTERNAL_PORT = 8081
+"""The number of the internal port in a pod."""
+MAX_PEM_CHARACTERS = 128 * 1024
+ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
+"""The header with which a proxy lowers the role of a request to ``Read`` or ``Submit``. It can never raise a role."""
+
+
+class Role(enum.Enum):
+    """The role of a client, or the role that a route requires. The values of client roles appear in manifests."""
+
+    NONE = "None"
+    """Needs no credential. The routes with this role reveal nothing about the world."""
+    READ = "Read"
+    SUBMIT = "Submit"
+    MONITOR = "Monitor"
+    """Probes and metrics. Every client of the internal port has this role."""
+    INTERNAL = "Internal"
+    """Everything, including the audit log, peers and control routes."""
+
+    def includes(self, other: Role) -> bool:
+        """Return whether a client with this role may use the routes that require ``other``."""
+        return other in _INCLUDED_ROLES[self]
+
+
+_INCLUDED_ROLES = {
+    Role.NONE: {Role.NONE},
+    Role.READ: {Role.NONE, Role.READ},
+    Role.SUBMIT: {Role.NONE, Role.READ, Role.SUBMIT},
+    Role.MONITOR: {Role.NONE, Role.MONITOR},
+    Role.INTERNAL: set(Role),
+}
+
+_hex_256 = redacted(matching("[0-9a-f]{64}", "is damaged", "it must consist of 64 hexadecimal digits"))
+
+
+def token_digest(token: str) -> str:
+    """Return the digest under which a policy lists a token. Tokens are long and random, so a fast hash is enough."""
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()
+
+
+@dataclass(frozen=True)
+class InternalKey:
+    """The secret that the nodes of a protected world share with its control plane, as 64 hexadecimal digits."""
+
+    secret: str = dataclasses.field(repr=False)
+
+    @functools.cached_property
+    def token(self) -> str:
+        """The bearer token for the internal port. It does not reveal the key."""
+        return self._derive("token")
+
+    def node_proof(self, peer_id: str) -> str:
+        """Return the proof that the node with this peer id belongs to the world's own control plane.
+
+        Gateways and observers generate their identity at startup, so no list can name them in advance. A proof need not
+        stay secret, because it is useless without the private key of that peer id.
+        """
+        return self._derive(f"node/{peer_id}")
+
+    def is_node_proof(self, proof: str, peer_id: str) -> bool:
+        """Return whether ``proof`` was made with this key for this peer id."""
+        return hmac.compare_digest(proof.encode(errors="replace"), self.node_proof(peer_id).encode())
+
+    def _derive(self, purpose: str) -> str:
+        return hmac.new(self.secret.encode(), f"agentworld/v1/internal/{purpose}".encode(), "sha256").hexdigest()
+
+
+@dataclass(frozen=True, kw_only=True)
+class TokenGrant:
+    """One accepted value of a token. During a rotation, a token has several grants with the same name."""
+
+    name: Annotated[str, text(64)]
+    role: Annotated[str, choice("Read", "Submit")]
+    digest: Annotated[str, _hex_256] = dataclasses.field(repr=False)
+    expires_at: Annotated[int, integer(0, 2**53 - 1)] = 0
+    """The Unix time in milliseconds from which the value is rejected, or 0 if it does not expire."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClientRules:
+    """The role of clients without a token, and the accepted tokens."""
+
+    anonymous: Annotated[str, choice("None", "Read", "Submit")] = "None"
+    tokens: Annotated[tuple[TokenGrant, ...], items(section(TokenGrant), 256)] = ()
+
+    def find_grant(self, token: str, *, now_ms: int) -> TokenGrant | None:
+        """Return the grant of a token, or None if the token is unknown, revoked or expired."""
+        # The lookup need not take constant time, because its timing could reveal only a part of a digest.
+        grant = self._grants_by_digest.get(token_digest(token))
+        if grant is None or 0 < grant.expires_at <= now_ms:
+            return None
+        return grant
+
+    @functools.cached_property
+    def _grants_by_digest(self) -> Mapping[str, TokenGrant]:
+        return {grant.digest: grant for grant in self.tokens}
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerCertificate:
+    """The certificate chain and the private key of the client port, in PEM format.
+
+    If the configured certificate is unusable, ``problem`` gives the reason, and the other fields keep the last usable
+    one. They are empty if there never was one, and the client port then accepts no connections.
+    """
+
+    chain: Annotated[str, text(MAX_PEM_CHARACTERS)] = ""
+    private_key: Annotated[str, redacted(text(MAX_PEM_CHARACTERS))] = dataclasses.field(default="", repr=False)
+    problem: Annotated[str, text()] = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessPolicy:
+    """The content of a node's access file.
+
+    Without ``clients``, the client port serves every route to everyone. Without ``tls``, it uses plain HTTP. With
+    ``peers: Members``, the node accepts only members, nodes with a proof of the internal key, and ``allowed_peers``.
+    """
+
+    internal_key: Annotated[str, _hex_256] = dataclasses.field(repr=False)
+    clients: ClientRules | None = None
+    tls: ServerCertificate | None = None
+    peers: Annotated[str, choice("Anyone", "Members")] = "Anyone"
+    allowed_peers: Annotated[tuple[str, ...], unique_strings(text(128), 256)] = ()
+
+    @functools.cached_property
+    def key(self) -> InternalKey:
+        """The internal key of the world."""
+        return InternalKey(self.internal_key)
+
+    @functools.cached_property
+    def revision(self) -> str:
+        """A short digest of the policy. Nodes report it, so that the control plane knows when a change is in effect."""
+        return hashlib.sha256(self.to_json().encode()).hexdigest()[:16]
+
+    def to_json(self) -> str:
+        """Return the content of the access file."""
+        return json.dumps(as_manifest(self), sort_keys=True)
+
+    @staticmethod
+    def from_dict(data: Mapping[str, Any]) -> AccessPolicy:
+        """Parse a policy, ignoring the fields that only a later release knows. Raise InvalidField if it is invalid."""
+        try:
+            return read_spec(AccessPolicy, prune_to_schema(AccessPolicy, data))
+        except InvalidManifest as error:
+            # The rejected value may be a whole section with a private key in it, and the error is logged.
+            error.violations[0].value = None
+            raise error.violations[0] from None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Client:
+    """An authenticated client. ``token_name`` is empty unless it has presented one of the World's tokens."""
+
+    role: Role
+    token_name: str = ""
+    is_guest: bool = False
+    """Whether a proxy has limited the role, as ``agentworld share`` does for the holders of its links."""
+
+
+def authenticate(policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool, now_ms: int) -> Client:
+    """Return the client that presents ``token``, which is None for a request without one.
+
+    Raises Unauthenticated for an invalid token. Treating it as anonymous would hide a revocation from its holder.
+    """
+    if policy is not None and is_internal_port:
+        if token is None:
+            return Client(role=Role.MONITOR)
+        if not hmac.compare_digest(token.encode(errors="replace"), policy.key.token.encode()):
+            raise _internal_key_required()
+        return Client(role=Role.INTERNAL)
+    if policy is None or policy.clients is None:
+        return Client(role=Role.INTERNAL)
+    if token is None:
+        return Client(role=Role(policy.clients.anonymous))
+    grant = policy.clients.find_grant(token, now_ms=now_ms)
+    if grant is None:
+        raise Unauthenticated(
+            "the bearer token is not valid for this world: it is mistyped, revoked or expired",
+            remedy="get the current token from the world's administrator",
+            reason="invalid_token",
+        )
+    return Client(role=Role(grant.role), token_name=grant.name)
+
+
+def limit_role(client: Client, limit: Role) -> Client:
+    """Return ``client`` as a guest with the role ``limit``, or unchanged if its own role does not include that one."""
+    if not client.role.includes(limit):
+        return client
+    return dataclasses.replace(client, role=limit, is_guest=True)
+
+
+def authorize(client: Client, required: Role) -> None:
+    """Raise Unauthenticated (401) or Unauthorized (403) unless the client may use a route that needs ``required``."""
+    if client.role.includes(required):
+        return
+    is_internal_route = required in (Role.MONITOR, Role.INTERNAL)
+    if client.is_guest and is_internal_route:
+        raise Unauthorized(
+            "this route is not available to guests", remedy="send the request from the machine that runs the world"
+        )
+    if client.is_guest:
+        raise Unauthorized("this link only allows watching", remedy="ask the host for the link to play")
+    if client.role is Role.MONITOR:
+        raise _internal_key_required()
+    if is_internal_route:
+        raise Unauthorized(
+            "this route is served only on the internal port, because the world has access control",
+            remedy=_INTERNAL_REMEDY,
+            reason="internal_route",
+        )
+    if client.token_name:
+        raise Unauthorized(
+            f"this request needs the role {required.value}, but the token {client.token_name} has the role"
+            f" {client.role.value}",
+            remedy=f"use a token with the role {required.value}",
+            reason="insufficient_role",
+        )
+    roles = " or ".join(role.value for role in (Role.READ, Role.SUBMIT) if role.includes(required))
+    raise Unauthenticated(
+        f"this request needs a bearer token with the role {roles}",
+        remedy="set AGENTWORLD_TOKEN, or send the header `Authorization: Bearer TOKEN`",
+        reason="missing_token",
+    )
+
+
+_INTERNAL_REMEDY = "use `kubectl agentworld`, or for a local world, run the command on its machine without --gateway"
+
+
+def _internal_key_required() -> Unauthenticated:
+    return Unauthenticated(
+        "this is the node's internal port, which needs the world's internal key and accepts no client tokens",
+        remedy=f"connect to the client port, or {_INTERNAL_REMEDY}",
+        reason="internal_port",
+    )

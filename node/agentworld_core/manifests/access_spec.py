@@ -1,0 +1,74 @@
+"""The sections ``spec.gateway.tls`` and ``spec.gateway.access`` of a World: its certificate and its bearer tokens."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.delivery_spec import SecretEntry, SecretName
+from agentworld_core.manifests.fields import Rule, choice, duration, integer, items, matching, section
+
+MAX_TOKENS = 64
+
+_token_name = matching(
+    "[a-z0-9]([-a-z0-9]*[a-z0-9])?",
+    "is not a valid token name",
+    "use up to 40 lower-case letters, digits and '-', such as team",
+    limit=40,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TlsSpec:
+    """The certificate with which gateways and observers serve HTTPS."""
+
+    #: Secret of the type kubernetes.io/tls, with the certificate chain in tls.crt and the private key in tls.key. A
+    #: renewed certificate is loaded without a restart.
+    secret_ref: SecretName
+
+
+@dataclass(frozen=True, kw_only=True)
+class TokenSpec:
+    """A named bearer token, and the role of the clients that present it."""
+
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.secretRef) || !has(self.generation) || self.generation == 1",
+            "generation applies only to generated tokens: rotate a token with a secretRef by editing its Secret",
+            ".generation",
+        ),
+    )
+
+    #: Name of the token. It is not secret, and appears in errors, metrics and the status.
+    name: Annotated[str, _token_name]
+    #: Role of the token. Read allows reading the whole world. Submit also allows submitting signed actions.
+    role: Annotated[str, choice("Read", "Submit")]
+    #: Secret entry that holds the token. If the Secret also has the entry previous, that value is accepted as well,
+    #: which lets you rotate the token with an overlap. If omitted, a token is generated and stored in the Secret
+    #: <world>-token-<name>, under the key token.
+    secret_ref: SecretEntry | None = None
+    #: Increase this number to rotate a generated token. The old value remains valid for the duration of overlap.
+    generation: Annotated[int, integer(1, 1_000_000)] = 1
+    #: How long the old value of a generated token remains valid after a rotation. Set it to 0s to revoke the old value.
+    overlap_ms: Annotated[int, duration("1s", "8760h", allow_zero=True)] = 86_400_000
+
+    def __post_init__(self) -> None:
+        if self.secret_ref is not None and self.generation != 1:
+            raise InvalidField(
+                "applies only to generated tokens",
+                field="generation",
+                value=self.generation,
+                remedy="rotate a token with a secretRef by editing its Secret",
+            )
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessSpec:
+    """The roles of the clients of gateways and observers."""
+
+    #: Role of clients without a token. None rejects their requests, Read allows reading the whole world, and Submit
+    #: also allows submitting signed actions.
+    anonymous: Annotated[str, choice("None", "Read", "Submit")] = "None"
+    #: Bearer tokens that clients can present. Removing a token from the list revokes it, also on open event streams.
+    tokens: Annotated[tuple[TokenSpec, ...], items(section(TokenSpec), MAX_TOKENS, unique_by=["name"])] = ()
