@@ -78,6 +78,18 @@ FIELDS_EFFECTIVE = "FieldsEffective"
 #: lost, except during a planned restart.
 FAULT_TOLERANT = "FaultTolerant"
 
+#: World (True): Every running node enforces the current certificate, tokens and peer settings. The condition exists
+#: only with `spec.gateway.tls`, `spec.gateway.access` or `spec.network.peers: Members`.
+ACCESS_APPLIED = "AccessApplied"
+
+#: World (True): The certificate in `spec.gateway.tls` is usable and not about to expire. The condition exists only with
+#: that field.
+CERTIFICATE_VALID = "CertificateValid"
+
+#: World (False): Gateways or observers are reachable from outside the cluster without TLS or without access control.
+#: This is only a warning, and the condition is absent otherwise.
+EXPOSED_UNPROTECTED = "ExposedUnprotected"
+
 #: Validator (True): The validator has all blocks.
 IN_SYNC = "InSync"
 
@@ -469,6 +481,52 @@ WORLD_NOT_READY = "WorldNotReady"
 #: Event: Warning.
 DEACTIVATION_PENDING = "DeactivationPending"
 
+#: Some nodes do not enforce the current certificate, tokens or peer settings yet.
+#: Action: If this persists, check the nodes that the message names, and whether a rolling update is held.
+ACCESS_PENDING = "AccessPending"
+
+#: The Secret of a token is missing, malformed or cannot be written, or two tokens have the same value. All other tokens
+#: and revocations are in effect.
+#: Action: Create or correct the Secret that the message names.
+#: Event: Warning.
+TOKEN_UNUSABLE = "TokenUnusable"  # noqa: S105 - a reason, not a secret
+
+#: The image of some nodes is from a release without TLS and access control.
+#: Action: Set a newer image, or remove `spec.image`.
+#: Event: Warning.
+IMAGE_TOO_OLD = "ImageTooOld"
+
+#: The Secret of `spec.gateway.tls` is missing, or does not hold a certificate and its private key. The last usable
+#: certificate is served. Without one, gateways and observers accept no clients.
+#: Action: Create or correct the Secret.
+#: Event: Warning.
+CERTIFICATE_UNUSABLE = "CertificateUnusable"
+
+#: The validity of the certificate in `spec.gateway.tls` has not begun. The certificate is loaded when it begins.
+#: Action: Check the clocks of the cluster and of the issuer.
+#: Event: Warning.
+CERTIFICATE_NOT_YET_VALID = "NotYetValid"
+
+#: The certificate in `spec.gateway.tls` has expired.
+#: Action: Renew the certificate.
+#: Event: Warning.
+CERTIFICATE_EXPIRED = "Expired"
+
+#: The certificate in `spec.gateway.tls` is about to expire. This is only a warning.
+#: Action: Renew the certificate, or find out why its issuer has not renewed it.
+#: Event: Warning.
+CERTIFICATE_EXPIRING_SOON = "ExpiringSoon"
+
+#: Everyone who reaches the exposed address can read the world and submit actions.
+#: Action: Set `spec.gateway.access`. To admit everyone on purpose, set its field `anonymous`.
+#: Event: Warning.
+NO_ACCESS_CONTROL = "NoAccessControl"
+
+#: Clients outside the cluster use plain HTTP, so others on the network can read their tokens.
+#: Action: Set `spec.gateway.tls`.
+#: Event: Warning.
+NO_TLS = "NoTls"
+
 # Reasons that were introduced for events. A few are also reasons of conditions.
 
 #: The genesis was created.
@@ -550,6 +608,10 @@ GENESIS_MISMATCH = "GenesisMismatch"
 #: Dead letters are being replayed on request, or all dead letters have been delivered or dropped.
 #: Event: Normal.
 DEAD_LETTERS_REPLAYED = "DeadLettersReplayed"
+
+#: Every running node enforces a changed certificate, changed tokens or changed peer settings.
+#: Event: Normal.
+ACCESS_UPDATED = "AccessUpdated"
 
 #: Another operator already manages this namespace.
 #: Action: Uninstall one of the operators, or give them different `watchNamespaces`.

@@ -53,7 +53,7 @@ class Condition:
     message: Annotated[str, text(4096)]
 
 
-Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 16, unique_by=["type"])]
+Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 32, unique_by=["type"])]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -293,6 +293,43 @@ class Endpoints:
 
 
 @dataclass(frozen=True, kw_only=True)
+class TokenStatus:
+    """One bearer token, and the Secret that holds its value."""
+
+    name: Id  #: Name of the token.
+    role: Annotated[str, text(16)] = ""  #: Role of the token: Read or Submit.
+    secret_name: ObjectName = ""  #: Name of the Secret that holds the token.
+    secret_key: ObjectName = ""  #: Key of the Secret's entry that holds the token.
+    #: Whether the Secret holds a valid token. If it does not, the AccessApplied condition gives the cause.
+    accepted: bool | None = None
+    #: Generation of the value in the Secret. Set only for a generated token.
+    generation: Annotated[int | None, integer(1, 1_000_000)] = None
+    #: Time from which the value before the last rotation is rejected. Set only during the overlap of a generated token.
+    previous_expiry_time: Time = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class CertificateStatus:
+    """The certificate that gateways and observers serve."""
+
+    secret_name: ObjectName = ""  #: Name of the Secret in spec.gateway.tls.
+    not_after: Time = ""  #: Time at which the certificate expires. Not set while there is no usable certificate.
+    fingerprint: Annotated[str, text(64)] = ""  #: SHA-256 hash of the certificate, as 64 hex digits.
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessStatus:
+    """The access policy that the nodes were given. The AccessApplied condition tells whether all of them enforce it."""
+
+    #: Role of clients without a token: None, Read or Submit. Not set without spec.gateway.access.
+    anonymous: Annotated[str, text(16)] = ""
+    #: Tokens of spec.gateway.access. Their values are only in their Secrets.
+    tokens: Annotated[tuple[TokenStatus, ...], items(section(TokenStatus), 64, unique_by=["name"])] = ()
+    certificate: CertificateStatus | None = None  #: Certificate that is served. Not set without spec.gateway.tls.
+    peers: Annotated[str, text(16)] = ""  #: Nodes that may connect to the peer port: Anyone or Members.
+
+
+@dataclass(frozen=True, kw_only=True)
 class Wait:
     """An operation that the World is waiting for, and that is expected to finish without intervention."""
 
@@ -308,7 +345,8 @@ class WorldStatus:
 
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
-    #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
+    #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective. If they
+    #: apply, there are also AccessApplied, CertificateValid and ExposedUnprotected.
     conditions: Conditions = ()
     #: Operations in progress that are expected to finish without intervention, each with its deadline.
     waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, unique_by=["id"])] = ()
@@ -355,6 +393,9 @@ class WorldStatus:
     storage: Storage | None = None
     #: Addresses at which clients reach the world. Not set if the world has no gateways.
     endpoints: Endpoints | None = None
+    #: Tokens, certificate and peer setting that the nodes were given. Not set unless the World sets spec.gateway.tls,
+    #: spec.gateway.access or spec.network.peers: Members.
+    access: AccessStatus | None = None
 
 
 VALIDATOR_PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")

@@ -1,0 +1,197 @@
+"""Plan the access policy of a protected world from its manifest and its Secrets. The functions here are pure.
+
+The plan fails closed. A token whose Secret is missing or malformed is left out and reported, and the other edits still
+apply, so that a mistake in one entry never delays the revocation of another. An unusable certificate is reported, and
+the last usable one stays in the policy. ``access_tokens`` has the life cycle of generated tokens, and ``access_status``
+turns a plan into conditions and ``status.access``.
+
+The caller deletes and writes the token Secrets first, and then writes the policy. The other order could publish a token
+whose value is stored nowhere.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping, Sequence
+
+from agentworld_client.util.certificates import describe_certificate, parse_certificate
+from agentworld_client.util.clock import timestamp
+from agentworld_control import conditions as reasons
+from agentworld_control.access_tokens import (
+    TOKEN_KEY,
+    SecretData,
+    TokenPlan,
+    parse_token,
+    plan_generated_token,
+    read_generated_token,
+    read_referenced_token,
+    token_secret_name,
+)
+from agentworld_core.access import AccessPolicy, ClientRules, ServerCertificate, TokenGrant
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
+from agentworld_core.manifests.world_spec import WorldSpec
+
+CERTIFICATE_RECHECK_MS = 3_600_000
+"""The longest time between two checks whether a certificate is about to expire."""
+
+Revisions = Mapping[str, str | None]
+"""The access revision of each running node, by name. It is empty for a node without a policy, and None if unknown."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessInputs:
+    """The manifest, the stored state and the observations from which a world's access policy is planned."""
+
+    world_name: str
+    spec: WorldSpec
+    internal_key: str = dataclasses.field(repr=False)
+    referenced: Mapping[str, SecretData] = dataclasses.field(repr=False)
+    """The entries of the Secrets that ``referenced_secrets`` lists, by Secret name. A missing Secret is left out."""
+    generated: Mapping[str, SecretData] = dataclasses.field(repr=False)
+    """The entries of all generated token Secrets that exist, by token name."""
+    previous: AccessPolicy | None
+    """The policy that was last written."""
+    revisions: Revisions | None
+    """None if the nodes have not been polled. A staged token is then not promoted."""
+    unwritable: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """Why the Secret of a generated token cannot be written, by token name. Such a token keeps its stored values."""
+    may_close_peers: bool = True
+    """False while a gateway or observer runs without the internal key, because ``Members`` would cut it off."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessPlan:
+    """The policy for the nodes, and the changes to the generated token Secrets."""
+
+    policy: AccessPolicy
+    tokens: tuple[TokenPlan, ...]
+    writes: Mapping[str, SecretData] = dataclasses.field(repr=False)
+    """The complete new entries of the generated Secrets that change, by token name."""
+    deletes: tuple[str, ...]
+    """The names of the tokens whose generated Secrets are no longer needed."""
+    problems: tuple[str, ...]
+    """The problems of tokens, each with its remedy. The problem of the certificate is in ``policy.tls``."""
+    certificate_reason: str
+    """The condition reason for ``policy.tls.problem``, or an empty string."""
+    due_ms: int | None
+    """The Unix time in milliseconds at which the plan or its conditions may change without an edit."""
+
+
+def referenced_secrets(spec: WorldSpec) -> list[str]:
+    """Return the names of the user's Secrets that hold the certificate and tokens."""
+    tls, access = spec.gateway.tls, spec.gateway.access
+    names = {token.secret_ref.name for token in (access.tokens if access else ()) if token.secret_ref}
+    return sorted({*names, tls.secret_ref.name} if tls else names)
+
+
+def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]) -> AccessPlan:
+    """Plan the policy and the token Secrets. A World that is no longer protected gets a policy that admits everyone."""
+    spec, access = inputs.spec, inputs.spec.gateway.access
+    token_specs = access.tokens if access else ()
+    tokens = tuple(_plan_token(token, inputs, now_ms=now_ms, random_bytes=random_bytes) for token in token_specs)
+    grants, duplicates = _remove_duplicates([grant for token in tokens for grant in token.grants])
+    certificate, certificate_reason, certificate_due_ms = None, "", None
+    if spec.gateway.tls is not None:
+        certificate, certificate_reason, certificate_due_ms = _plan_certificate(spec.gateway.tls, inputs, now_ms=now_ms)
+    was_closed = inputs.previous is not None and inputs.previous.peers == "Members"
+    is_closed = spec.network.peers == "Members" and (inputs.may_close_peers or was_closed)
+    policy = AccessPolicy(
+        internal_key=inputs.internal_key,
+        clients=ClientRules(anonymous=access.anonymous, tokens=grants) if access else None,
+        tls=certificate,
+        peers="Members" if is_closed else "Anyone",
+        allowed_peers=spec.network.allowed_peers if is_closed else (),
+    )
+    # A user may keep a generated value by referring to its Secret, which must then survive.
+    needed = {token.secret_name for token in tokens}
+    return AccessPlan(
+        policy=policy,
+        tokens=tokens,
+        writes={token.spec.name: token.write for token in tokens if token.write is not None},
+        deletes=tuple(
+            name for name in sorted(inputs.generated) if token_secret_name(inputs.world_name, name) not in needed
+        ),
+        problems=(*(problem for token in tokens for problem in token.problems), *duplicates),
+        certificate_reason=certificate_reason,
+        due_ms=min(filter(None, [certificate_due_ms, *(grant.expires_at for grant in grants)]), default=None),
+    )
+
+
+def _plan_token(
+    token: TokenSpec, inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]
+) -> TokenPlan:
+    if token.secret_ref is not None:
+        return read_referenced_token(token, token.secret_ref, inputs.referenced.get(token.secret_ref.name))
+    secret_name, previous = token_secret_name(inputs.world_name, token.name), inputs.previous
+    published = [
+        grant
+        for grant in (previous.clients.tokens if previous and previous.clients else ())
+        if grant.name == token.name
+    ]
+    stored = inputs.generated.get(token.name, {})
+    if previous is not None and not published and not _has_duplicate(stored, previous):
+        # The token was removed from the World, and its Secret has outlived that. Its values stay revoked.
+        stored = {}
+    if token.name in inputs.unwritable:
+        plan = read_generated_token(token, secret_name, stored, now_ms=now_ms)
+        return dataclasses.replace(plan, problems=(f"token {token.name}: {inputs.unwritable[token.name]}",))
+    is_published_everywhere = (
+        previous is not None
+        and inputs.revisions is not None
+        and all(revision == previous.revision for revision in inputs.revisions.values())
+    )
+    accepted = {grant.digest for grant in published} if is_published_everywhere else set()
+    return plan_generated_token(token, secret_name, stored, accepted=accepted, now_ms=now_ms, random_bytes=random_bytes)
+
+
+def _has_duplicate(stored: SecretData, previous: AccessPolicy) -> bool:
+    """Return whether a policy accepts the stored token under another name, as it does if two tokens share a value."""
+    value = parse_token(stored.get(TOKEN_KEY, b""))
+    return bool(value and previous.clients and previous.clients.find_grant(value, now_ms=0))
+
+
+def _remove_duplicates(grants: Sequence[TokenGrant]) -> tuple[tuple[TokenGrant, ...], list[str]]:
+    """Keep one grant for each value, and report the values that several tokens share.
+
+    The grant with the role Read wins, because the holders of a Read token must never be able to submit.
+    """
+    kept: dict[str, TokenGrant] = {}
+    problems = []
+    for grant in sorted(grants, key=lambda grant: grant.role != "Read"):
+        first = kept.setdefault(grant.digest, grant)
+        if first.name != grant.name:
+            problems.append(
+                f"the tokens {first.name} and {grant.name} have the same value, which is accepted only as {first.name},"
+                f" with the role {first.role}. Give each token its own value"
+            )
+    return tuple(kept.values()), list(dict.fromkeys(problems))
+
+
+def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tuple[ServerCertificate, str, int]:
+    """Return the certificate to serve, the reason if the configured one is unusable, and the time of the next check."""
+    name, due_ms = tls.secret_ref.name, now_ms + CERTIFICATE_RECHECK_MS
+    last = inputs.previous.tls if inputs.previous and inputs.previous.tls else ServerCertificate()
+
+    def keep_last(reason: str, problem: str, next_check_ms: int = due_ms) -> tuple[ServerCertificate, str, int]:
+        return dataclasses.replace(last, problem=f"spec.gateway.tls: Secret {name} {problem}"), reason, next_check_ms
+
+    data = inputs.referenced.get(name)
+    if data is None:
+        return keep_last(reasons.CERTIFICATE_UNUSABLE, "does not exist. Create it with `kubectl create secret tls`")
+    if missing := [key for key in ("tls.crt", "tls.key") if not data.get(key)]:
+        problem = f"has no {' and no '.join(missing)}. Use a Secret of the type kubernetes.io/tls"
+        return keep_last(reasons.CERTIFICATE_UNUSABLE, problem)
+    try:
+        certificate = parse_certificate(data["tls.crt"], data["tls.key"])
+    except InvalidField as error:
+        return keep_last(reasons.CERTIFICATE_UNUSABLE, f"is unusable: {error}")
+    facts = describe_certificate(certificate.chain)
+    if now_ms < facts.not_before_ms:
+        problem = f"has a certificate that is not valid before {timestamp(facts.not_before_ms)}. Check the clocks"
+        return keep_last(reasons.CERTIFICATE_NOT_YET_VALID, problem, min(facts.not_before_ms, due_ms))
+    if now_ms >= facts.not_after_ms:
+        problem = f"has a certificate that expired at {timestamp(facts.not_after_ms)}. Renew it"
+        return keep_last(reasons.CERTIFICATE_EXPIRED, problem)
+    return certificate, "", min(facts.not_after_ms, due_ms)

@@ -1,0 +1,105 @@
+"""Report a plan of the access policy as ``status.access`` and as the conditions AccessApplied and CertificateValid."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from agentworld_client.util.certificates import describe_certificate
+from agentworld_client.util.clock import timestamp
+from agentworld_client.util.text import listing
+from agentworld_control import conditions as reasons
+from agentworld_control.access import AccessPlan, Revisions
+from agentworld_control.access_tokens import TOKEN_KEY, TokenPlan
+from agentworld_control.conditions import Condition, false, true, unknown
+from agentworld_core.access import ServerCertificate
+from agentworld_core.manifests.world_spec import WorldSpec
+
+
+def access_conditions(
+    spec: WorldSpec, plan: AccessPlan, revisions: Revisions, *, now_ms: int, too_old: Collection[str] = ()
+) -> list[Condition]:
+    """Return AccessApplied, and CertificateValid if the world uses TLS.
+
+    ``too_old`` names the nodes whose image cannot enforce a policy.
+    """
+    applied = _check_applied(spec, plan, revisions, too_old)
+    if plan.policy.tls is None:
+        return [applied]
+    return [applied, _check_certificate(plan.policy.tls, plan.certificate_reason, now_ms=now_ms)]
+
+
+def access_status(spec: WorldSpec, plan: AccessPlan) -> dict[str, Any]:
+    """Return ``status.access``, which contains no token and no digest of one."""
+    policy = plan.policy
+    status: dict[str, Any] = {"peers": policy.peers}
+    if policy.clients is not None:
+        status["anonymous"] = policy.clients.anonymous
+    if plan.tokens:
+        status["tokens"] = [_describe_token(token) for token in plan.tokens]
+    if spec.gateway.tls is not None:
+        status["certificate"] = {"secretName": spec.gateway.tls.secret_ref.name}
+    if policy.tls is not None and policy.tls.chain:
+        facts = describe_certificate(policy.tls.chain)
+        status["certificate"] |= {"notAfter": timestamp(facts.not_after_ms), "fingerprint": facts.fingerprint}
+    return status
+
+
+def _describe_token(token: TokenPlan) -> dict[str, Any]:
+    reference = token.spec.secret_ref
+    row: dict[str, Any] = {
+        "name": token.spec.name,
+        "role": token.spec.role,
+        "secretName": token.secret_name,
+        "secretKey": reference.key if reference else TOKEN_KEY,
+        "accepted": bool(token.grants),
+    }
+    if token.generation is not None:
+        row["generation"] = token.generation
+    if overlap_end_ms := max((grant.expires_at for grant in token.grants), default=0):
+        row["previousExpiryTime"] = timestamp(overlap_end_ms)
+    return row
+
+
+def _check_applied(spec: WorldSpec, plan: AccessPlan, revisions: Revisions, too_old: Collection[str]) -> Condition:
+    kind = reasons.ACCESS_APPLIED
+    unprotected = sorted(name for name, revision in revisions.items() if revision == "")
+    behind = sorted(name for name, revision in revisions.items() if revision and revision != plan.policy.revision)
+    silent = sorted(name for name, revision in revisions.items() if revision is None)
+    if too_old:
+        message = (
+            f"the image of {listing(sorted(too_old))} is too old for TLS, tokens and a closed peer network, so the world"
+            " is not protected. Set a newer image, or remove spec.image to use the operator's default"
+        )
+        return false(kind, reasons.IMAGE_TOO_OLD, message)
+    waits = []
+    if unprotected:
+        waits.append(f"{listing(unprotected)} must restart, and until then every client is admitted there")
+    if behind:
+        waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
+    if plan.policy.peers != spec.network.peers:
+        waits.append("the peer network stays open until all gateways and observers have restarted")
+    if plan.problems:
+        return false(kind, reasons.TOKEN_UNUSABLE, "; ".join([*plan.problems[:5], *waits]))
+    if waits:
+        return false(kind, reasons.ACCESS_PENDING, "; ".join(waits))
+    if silent:
+        message = f"no response from {listing(silent)}, which may still enforce an earlier policy"
+        return unknown(kind, reasons.NODES_UNREACHABLE, message)
+    if staged := [token.spec.name for token in plan.tokens if token.is_staged]:
+        return false(kind, reasons.ACCESS_PENDING, f"the rotation of the token {listing(staged)} is not finished")
+    return true(kind)
+
+
+def _check_certificate(certificate: ServerCertificate, reason: str, *, now_ms: int) -> Condition:
+    kind = reasons.CERTIFICATE_VALID
+    if not certificate.chain:
+        return false(kind, reason, f"{certificate.problem}. Until then, gateways and observers accept no clients")
+    facts = describe_certificate(certificate.chain)
+    expiry = timestamp(facts.not_after_ms)
+    if certificate.problem:
+        return false(kind, reason, f"{certificate.problem}. The last usable certificate is served (valid to {expiry})")
+    if facts.problem(now_ms) is not None:
+        message = f"the certificate expires at {expiry}. Renew it in the Secret of spec.gateway.tls"
+        return false(kind, reasons.CERTIFICATE_EXPIRING_SOON, message)
+    return true(kind, message=f"the certificate is valid until {expiry}")
