@@ -38,7 +38,7 @@ def _endpoint_blocks(title: str, operation: Json) -> Iterator[str]:
     formats = f"Response: {_media_types(responses['200'])}."
     if "requestBody" in operation:
         formats = f"Request: {_media_types(operation['requestBody'])}. {formats}"
-    yield formats
+    yield f"[Role](#authentication): `{operation['x-agentworld-role']}`. {formats}"
     if operation["parameters"]:
         rows = (
             (f"`{parameter['name']}`", parameter["in"], _type_name(parameter["schema"]), parameter["description"])

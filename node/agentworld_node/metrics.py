@@ -75,6 +75,25 @@ METRICS: dict[str, tuple[str, str]] = {
         "counter",
         "Total number of connections closed because the request was not valid HTTP",
     ),
+    "agentworld_http_denied_total": (
+        "counter",
+        "Total number of HTTP requests that access control refused, by error code",
+    ),
+    "agentworld_tls_certificate_valid": (
+        "gauge",
+        "1 if the configured TLS certificate is loaded and within its validity period, otherwise 0. Absent without TLS",
+    ),
+    "agentworld_tls_certificate_expiring": (
+        "gauge",
+        (
+            "1 if the TLS certificate has less than 14 days and less than a quarter of its lifetime left, otherwise 0. "
+            "Absent without TLS"
+        ),
+    ),
+    "agentworld_tls_certificate_expiry_timestamp_seconds": (
+        "gauge",
+        "Time at which the TLS certificate of the client port expires, in seconds since the Unix epoch",
+    ),
     "agentworld_http_buffered_bytes": (
         "gauge",
         "Bytes of requests and unsent responses that are buffered for HTTP clients",
@@ -162,7 +181,7 @@ class Metrics:
 
     def __init__(self) -> None:
         self._counters: dict[str, dict[Labels, int]] = {}
-        self._gauges: dict[str, Callable[[], float]] = {}
+        self._gauges: dict[str, Callable[[], float | None]] = {}
         self._tables: dict[str, tuple[str, Callable[[], Mapping[str, int]]]] = {}
 
     def count(self, name: str, amount: int = 1, **labels: str) -> None:
@@ -171,8 +190,8 @@ class Metrics:
         key = tuple(sorted(labels.items()))
         series[key] = series.get(key, 0) + amount
 
-    def gauge(self, name: str, read: Callable[[], float]) -> None:
-        """Register the function that returns a gauge's value on each scrape."""
+    def gauge(self, name: str, read: Callable[[], float | None]) -> None:
+        """Register the function that returns a gauge's value on each scrape, or None if it does not apply."""
         self._gauges[_check_name(name)] = read
 
     def table(self, name: str, label: str, read: Callable[[], Mapping[str, int]]) -> None:
@@ -200,8 +219,8 @@ class Metrics:
             metric = Metric(name.removesuffix("_total"), help_text, kind)
             for labels, count in self._counters.get(name, {}).items():
                 metric.add_sample(name, dict(labels), count)
-            if name in self._gauges:
-                metric.add_sample(name, {}, self._gauges[name]())
+            if name in self._gauges and (reading := self._gauges[name]()) is not None:
+                metric.add_sample(name, {}, reading)
             if name in self._tables:
                 label, read = self._tables[name]
                 for key, value in sorted(read().items()):

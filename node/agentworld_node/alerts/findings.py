@@ -12,6 +12,7 @@ import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 
+from agentworld_client.util.certificates import EXPIRING_SOON
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.rules import CRITICAL, WARN, Finding, OpenAlert, Subject, comparison_findings
 from agentworld_core.consensus.equivocation import offender_of
@@ -21,6 +22,7 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
 from agentworld_core.world.modules.capacity import size_warning, state_limit, state_size
+from agentworld_node.access_file import AccessFile
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
@@ -51,6 +53,7 @@ class FaultFinder:
     omissions: OmissionExchange
     voters: Callable[[], Sequence[str]]
     """Returns the ids of the validators that are currently able to vote."""
+    access_file: AccessFile | None = None
     _at_risk_since: float | None = None
     _comparison_wait: tuple[int, float] = (0, 0)
     """The state for detecting that the periodic comparison of the validators' revoked keys is overdue.
@@ -86,7 +89,7 @@ class FaultFinder:
         """Yield the problems that affect the whole world rather than one node.
 
         These are a stall, a timer event or action that could not be executed, a nearly full world state, and problems
-        with the validators' lists of revoked keys.
+        with the TLS certificate or with the validators' lists of revoked keys.
         """
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = open_alerts.get((world_id, "world_stalled"))
@@ -105,7 +108,19 @@ class FaultFinder:
         tree = self.ledger.chain.tree
         if warning := size_warning(state_size(tree), state_limit(tree)):
             yield self._ongoing_finding(world_id, "state_nearly_full", WARN, warning)
+        yield from self._certificate_findings()
         yield from self._comparison_findings(spec, open_alerts)
+
+    def _certificate_findings(self) -> Iterator[Finding]:
+        """Yield a finding if the gateways' certificate is unusable or expires soon. Validators have a copy of it."""
+        problem = None if self.access_file is None else self.access_file.certificate_problem(unix_ms())
+        if problem is None:
+            return
+        reason, message = problem
+        if reason == EXPIRING_SOON:
+            yield self._ongoing_finding(self.ledger.genesis.world_id, "certificate_expiring", WARN, message)
+        else:
+            yield self._ongoing_finding(self.ledger.genesis.world_id, "certificate_invalid", CRITICAL, message)
 
     def _comparison_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         """Yield the problems that the last periodic comparison of the validators' revoked keys has found.

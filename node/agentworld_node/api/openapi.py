@@ -10,6 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
+from agentworld_core.access import Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.tree import MAX_KEY_BYTES
@@ -27,9 +28,10 @@ _JSON, _CBOR, _TEXT = "application/json", "application/cbor", "text/plain"
 
 @dataclass(frozen=True)
 class Operation:
-    """A route with the details that OpenAPI needs: its query parameters and the media types of its response."""
+    """A route with the role that it requires, its query parameters and the media types of its response."""
 
     route: web.RouteDef
+    role: Role
     query: tuple[str, ...] = ()
     media: tuple[str, ...] = (_JSON,)
 
@@ -182,6 +184,10 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
                 },
             },
         }
+        entry["x-agentworld-role"] = operation.role.value
+        if operation.role not in (Role.NONE, Role.MONITOR):
+            # The empty alternative stands for a world that allows anonymous clients.
+            entry["security"] = [{"token": []}, {}]
         if method == "post":
             entry["requestBody"] = {"required": True, "content": _request_body(path)}
         paths.setdefault(path, {})[method] = entry
@@ -189,7 +195,10 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
         "openapi": "3.1.0",
         "info": {"title": "agent-world node", "version": metadata.version("agent-world")},
         "paths": paths,
-        "components": {"schemas": {"Error": _error_schema(), "Action": _action_schema(), "Receipt": _receipt_schema()}},
+        "components": {
+            "schemas": {"Error": _error_schema(), "Action": _action_schema(), "Receipt": _receipt_schema()},
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
     }
 
 

@@ -14,7 +14,15 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from agentworld_core.codec import decode, encode, schema_number
-from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound, TooLarge, Unsupported
+from agentworld_core.errors import (
+    AgentWorldError,
+    InvalidField,
+    MalformedEncoding,
+    NotFound,
+    TooLarge,
+    Unauthenticated,
+    Unsupported,
+)
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, ActionEnvelope, Actions
 from agentworld_core.text_input import parse_json
 from agentworld_node.api.limits import (
@@ -280,6 +288,9 @@ def _error_response(
     error: AgentWorldError, *, status: int | None = None, headers: dict[str, str] | None = None
 ) -> web.Response:
     headers = dict(headers or {})
+    if isinstance(error, Unauthenticated):
+        detail = ', error="invalid_token"' if error.reason == "invalid_token" else ""
+        headers["WWW-Authenticate"] = f'Bearer realm="agent-world"{detail}'
     if error.retry_after_ms:
         headers["Retry-After"] = str(math.ceil(error.retry_after_ms / 1000))
     return web.json_response({"error": error.as_dict()}, status=status or error.http_status, headers=headers)

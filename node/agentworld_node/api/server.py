@@ -20,6 +20,7 @@ from aiohttp import web
 
 from agentworld_client.json_format import document, receipt_document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
+from agentworld_core.access import Role
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.consensus.equivocation import evidence_id
@@ -54,6 +55,7 @@ from agentworld_node.api import requests
 from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.events import SSE, block_events, serve_events
+from agentworld_node.api.guard import Guard
 from agentworld_node.api.hosts import build_host_check
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
@@ -66,6 +68,7 @@ from agentworld_node.api.limits import (
     ApiLimits,
     ClientRateLimiter,
     StalledReaderMonitor,
+    client_key,
     create_server_logger,
     in_decoder_thread,
     while_serving,
@@ -88,6 +91,7 @@ from agentworld_node.api.requests import (
 )
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.api.subscribers import Subscribers
+from agentworld_node.api.tls import ProtocolSelector
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.ledger.state_view import StateView
 from agentworld_node.membership.draft_exchange import BYTES_PER_KEY
@@ -116,8 +120,10 @@ RATE_LIMITER: web.AppKey[ClientRateLimiter] = web.AppKey("rates", ClientRateLimi
 
 def http_server(node: Node) -> BoundedRunner:
     """Create the HTTP server of a node and register its metrics. ``Node.run`` starts and stops the server."""
+    access = node.access_file
     runner = BoundedRunner(
         build_app(node),
+        wrap=lambda connection: connection if access is None else ProtocolSelector(connection, access),
         access_log=None,
         logger=create_server_logger(node.metrics),
         keepalive_timeout=KEEPALIVE_SECONDS,
@@ -137,7 +143,9 @@ def build_app(node: Node) -> web.Application:
         if operation.path.startswith(("/v1/", "/control/"))
     }
     host_check = build_host_check(node.config.http_host, node.settings_file)
-    middlewares = [bounded_memory, errors_as_json, host_check, build_query_check(query_parameters)]
+    operations = (*OPERATIONS, OPENAPI_OPERATION)
+    guard = Guard({operation.route.handler: operation.role for operation in operations}, node.access_file, node.metrics)
+    middlewares = [bounded_memory, errors_as_json, host_check, guard.check, build_query_check(query_parameters)]
     app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
     app[NODE] = node
     app[REPORTER] = StatusReporter(node)
@@ -146,11 +154,11 @@ def build_app(node: Node) -> web.Application:
     app[DESCRIPTIONS] = Descriptions()
     app[RATE_LIMITER] = ClientRateLimiter(node.config.rate_limit, node.metrics)
     reader_monitor = StalledReaderMonitor()
-    app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control))
+    app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control, guard.add_headers))
     background_tasks = (reader_monitor.watch, subscribers.deliver_blocks, subscribers.trigger_keepalives)
-    app.cleanup_ctx.extend(map(while_serving, background_tasks))
+    app.cleanup_ctx.extend(map(while_serving, (*background_tasks, guard.end_revoked_requests)))
     app.on_shutdown.append(_end_waiting_requests)
-    app.add_routes([*(operation.route for operation in OPERATIONS), web.get("/openapi.json", openapi)])
+    app.add_routes(operation.route for operation in operations)
     return app
 
 
@@ -171,7 +179,7 @@ async def submit(request: web.Request) -> web.Response:
     For a single action, the status is 200 if it is committed, 202 if it is in the mempool, and 504 if the wait timed
     out. For a list, the status is 200 and each action has its own result.
     """
-    node, rate_limiter, client = request.app[NODE], request.app[RATE_LIMITER], request.remote or ""
+    node, rate_limiter, client = request.app[NODE], request.app[RATE_LIMITER], client_key(request)
     media_type = check_media_type(request, (requests.CBOR, JSON))
     wait = request.query.get("wait", "pooled")
     if wait not in ("pooled", "committed"):
@@ -709,40 +717,41 @@ _JSON_OR_CBOR = (JSON, requests.CBOR)
 _TEXT = ("text/plain",)
 
 OPERATIONS = (
-    Operation(web.post("/v1/actions", submit), query=("wait", "timeout_s")),
-    Operation(web.get("/v1/actions/{action_id}", receipt), query=("full",)),
-    Operation(web.get("/v1/head", head), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/genesis", genesis), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/blocks", blocks), query=("from", "limit"), media=(requests.CBOR,)),
-    Operation(web.get("/v1/blocks/{block}", block), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/directories/{epoch}", directory), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/revocations", revocations), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/drafts", drafts), media=_JSON_OR_CBOR),
-    Operation(web.post("/v1/drafts", offer_draft)),
-    Operation(web.get("/v1/audit", audit), query=("sequence", "limit")),
-    Operation(web.get("/v1/dead-letters", dead_letters), query=("sequence", "limit")),
-    Operation(web.get("/v1/state", state_entries), query=("prefix", "after", "limit", "height", "since")),
-    Operation(web.get("/v1/description", description), query=("height",)),
-    Operation(web.get("/v1/evidence", evidence), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/evidence/{hash}", evidence_by_hash), media=_JSON_OR_CBOR),
-    Operation(web.get("/v1/state/{key:.+}", state), query=("proof", "height")),
-    Operation(web.get("/v1/blobs/{hash}", blob), media=("application/octet-stream",)),
-    Operation(web.get("/v1/events", events), query=("from", "to", "kind", "agent"), media=(SSE, JSON)),
-    Operation(web.get("/v1/timeline", timeline), query=("from", "to", "buckets")),
-    Operation(web.get("/v1/status", status)),
-    Operation(web.get("/v1/consensus", consensus)),
-    Operation(web.get("/v1/time", time_)),
-    Operation(web.get("/v1/peers", peers)),
-    Operation(web.get("/v1/providers/{hash}", providers)),
-    Operation(web.get("/v1/writer", writer)),
-    Operation(web.post("/control/v1/writer", transfer_writer)),
-    Operation(web.post("/control/v1/directories", publish_directory), query=("restore",)),
-    Operation(web.post("/control/v1/revocations", publish_revocation), query=("force",)),
-    Operation(web.post("/control/v1/alerts", command_alerts)),
-    Operation(web.get("/", page), media=("text/html",)),
-    Operation(web.get("/page/{name}", page_asset), media=("text/javascript", "text/css")),
-    Operation(web.get("/livez", livez), media=_TEXT),
-    Operation(web.get("/readyz", readyz), media=_TEXT),
-    Operation(web.get("/metrics", metrics), media=_TEXT),
+    Operation(web.post("/v1/actions", submit), Role.SUBMIT, query=("wait", "timeout_s")),
+    Operation(web.get("/v1/actions/{action_id}", receipt), Role.READ, query=("full",)),
+    Operation(web.get("/v1/head", head), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/genesis", genesis), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/blocks", blocks), Role.READ, query=("from", "limit"), media=(requests.CBOR,)),
+    Operation(web.get("/v1/blocks/{block}", block), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/directories/{epoch}", directory), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/revocations", revocations), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/drafts", drafts), Role.INTERNAL, media=_JSON_OR_CBOR),
+    Operation(web.post("/v1/drafts", offer_draft), Role.INTERNAL),
+    Operation(web.get("/v1/audit", audit), Role.INTERNAL, query=("sequence", "limit")),
+    Operation(web.get("/v1/dead-letters", dead_letters), Role.INTERNAL, query=("sequence", "limit")),
+    Operation(web.get("/v1/state", state_entries), Role.READ, query=("prefix", "after", "limit", "height", "since")),
+    Operation(web.get("/v1/description", description), Role.READ, query=("height",)),
+    Operation(web.get("/v1/evidence", evidence), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/evidence/{hash}", evidence_by_hash), Role.READ, media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/state/{key:.+}", state), Role.READ, query=("proof", "height")),
+    Operation(web.get("/v1/blobs/{hash}", blob), Role.READ, media=("application/octet-stream",)),
+    Operation(web.get("/v1/events", events), Role.READ, query=("from", "to", "kind", "agent"), media=(SSE, JSON)),
+    Operation(web.get("/v1/timeline", timeline), Role.READ, query=("from", "to", "buckets")),
+    Operation(web.get("/v1/status", status), Role.READ),
+    Operation(web.get("/v1/consensus", consensus), Role.READ),
+    Operation(web.get("/v1/time", time_), Role.READ),
+    Operation(web.get("/v1/peers", peers), Role.INTERNAL),
+    Operation(web.get("/v1/providers/{hash}", providers), Role.INTERNAL),
+    Operation(web.get("/v1/writer", writer), Role.READ),
+    Operation(web.post("/control/v1/writer", transfer_writer), Role.INTERNAL),
+    Operation(web.post("/control/v1/directories", publish_directory), Role.INTERNAL, query=("restore",)),
+    Operation(web.post("/control/v1/revocations", publish_revocation), Role.INTERNAL, query=("force",)),
+    Operation(web.post("/control/v1/alerts", command_alerts), Role.INTERNAL),
+    Operation(web.get("/", page), Role.NONE, media=("text/html",)),
+    Operation(web.get("/page/{name}", page_asset), Role.NONE, media=("text/javascript", "text/css")),
+    Operation(web.get("/livez", livez), Role.MONITOR, media=_TEXT),
+    Operation(web.get("/readyz", readyz), Role.MONITOR, media=_TEXT),
+    Operation(web.get("/metrics", metrics), Role.MONITOR, media=_TEXT),
 )
 """The route table. It omits ``/openapi.json``, so that the OpenAPI document does not list itself."""
+OPENAPI_OPERATION = Operation(web.get("/openapi.json", openapi), Role.NONE)

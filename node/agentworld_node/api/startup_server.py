@@ -17,6 +17,7 @@ from aiohttp import web
 
 from agentworld_client.startup import Startup
 from agentworld_core.planning.node_config import NodeConfig
+from agentworld_node.access_file import AccessFile
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.network.interface import hosts_to_listen_on
@@ -34,10 +35,15 @@ SLOW_DISK_BYTES_PER_SECOND = 2**20
 
 
 class StartupServer:
-    """Serves the node's HTTP port during startup: the node is alive but not ready, with its progress as the reason."""
+    """Serves the node's HTTP port during startup: the node is alive but not ready, with its progress as the reason.
 
-    def __init__(self, config: NodeConfig, progress: StartupProgress):
+    A protected node (one with ``access``) serves only its internal port, because this server has no guard.
+    """
+
+    def __init__(self, config: NodeConfig, progress: StartupProgress, access: AccessFile | None = None):
         self._config = config
+        self._port = config.http_port if access is None else access.internal_port
+        self._tls = None if access is None else access.internal_context
         self._progress = progress
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="startup-server")
@@ -74,7 +80,7 @@ class StartupServer:
         await runner.setup()
         try:
             for host in hosts_to_listen_on(self._config.http_host):
-                await web.TCPSite(runner, host, self._config.http_port).start()
+                await web.TCPSite(runner, host, self._port, ssl_context=self._tls).start()
             await asyncio.to_thread(self._stopped.wait)
         except OSError as error:
             # If the port is still in use after loading, the node's own server fails with an error that has a remedy.

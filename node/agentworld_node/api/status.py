@@ -111,6 +111,7 @@ class StatusReporter:
             open_proposals=self._open_proposals.read(chain.tree),
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
+            access_revision="" if node.access is None else node.access.revision,
         )
 
     def consensus(self) -> dict[str, Any]:

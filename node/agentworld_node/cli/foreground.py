@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
+from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
@@ -35,25 +36,42 @@ _LARGE_ALLOCATION_BYTES = 256 * 1024
 
 
 def try_run_node_directly(arguments: list[str]) -> bool:
-    """Run a node without typer if the arguments are exactly ``node --config FILE``, and exit when it stops.
+    """Run a node without typer if the arguments are those of a control plane, and exit when it stops.
 
+    These are exactly ``node --config FILE``, optionally followed by ``--access-file FILE --internal-port PORT``.
     Returns False for any other arguments, or if the drain time in the environment is not an integer.
     """
     drain_seconds = os.environ.get(DRAIN_VARIABLE) or "0"
-    if arguments[:-1] != ["node", "--config"] or arguments[-1].startswith("-") or not drain_seconds.isdecimal():
+    match arguments:
+        case ["node", "--config", config]:
+            access_file, port = "", str(INTERNAL_PORT)
+        case ["node", "--config", config, "--access-file", access_file, "--internal-port", port] if access_file:
+            pass
+        case _:
+            return False
+    if config.startswith("-") or not drain_seconds.isdecimal() or not (port.isdecimal() and 0 < int(port) < 2**16):
         return False
-    guarded(lambda: sys.exit(run_node(Path(arguments[-1]), drain_seconds=int(drain_seconds))))
+    run = partial(run_node, access_file=Path(access_file) if access_file else None, internal_port=int(port))
+    guarded(lambda: sys.exit(run(Path(config), drain_seconds=int(drain_seconds))))
     return True
 
 
-def run_node(config: Path, *, roles: str | None = None, log_level: str = "info", drain_seconds: float = 0) -> int:
+def run_node(
+    config: Path,
+    *,
+    roles: str | None = None,
+    log_level: str = "info",
+    drain_seconds: float = 0,
+    access_file: Path | None = None,
+    internal_port: int = INTERNAL_PORT,
+) -> int:
     """Run a node until it is stopped, and return the exit code. An AgentWorldError is printed and gives code 1."""
     import uvloop  # Imported lazily because no other command needs it.
 
     raise_open_file_limit()
     tune_malloc()
     try:
-        uvloop.run(_run(config, roles, log_level, drain_seconds))
+        uvloop.run(_run(config, roles, log_level, drain_seconds, access_path=access_file, internal_port=internal_port))
     except AgentWorldError as error:
         from agentworld_node.cli.output import print_error
 
@@ -64,7 +82,9 @@ def run_node(config: Path, *, roles: str | None = None, log_level: str = "info",
     return 0
 
 
-async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: float) -> None:
+async def _run(
+    path: Path, roles: str | None, log_level: str, drain_seconds: float, *, access_path: Path | None, internal_port: int
+) -> None:
     configure_logging(log_level)
     check_interpreter()
     settings = read_config(path)
@@ -72,22 +92,29 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
         settings_dict = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()
         settings = NodeConfig.from_dict(settings_dict)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
+    from agentworld_client.keys import load
+    from agentworld_node.access_file import AccessFile
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
     from agentworld_node.sync.snapshot_recovery import recover_snapshot
     from agentworld_node.util.lazy_sandbox import LazySandbox
 
+    access = None
+    if access_path is not None:
+        if internal_port == settings.http_port:
+            raise InvalidField("must differ from http_port", field="--internal-port", value=internal_port)
+        access = AccessFile(access_path, internal_port=internal_port, identity=load(Path(settings.identity_file)))
     tune_garbage_collector()
     sandbox = LazySandbox(Path(settings.data_folder) / "native-modules")
     progress = StartupProgress()
-    with StartupServer(settings, progress) as startup_server:
+    with StartupServer(settings, progress, access) as startup_server:
         try:
-            node = Node(settings, sandbox=sandbox, startup=progress)
+            node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
         except HistoryMissing as error:
             progress.report("fetching a snapshot from peers or the bucket")
             await recover_snapshot(settings, error, sandbox=sandbox)
-            node = Node(settings, sandbox=sandbox, startup=progress)
+            node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
         tune_garbage_collector()
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(LoopErrorHandler().handle)

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from agentworld_core.access import INTERNAL_PORT
 from agentworld_node.cli.app import app
 from agentworld_node.cli.foreground import DRAIN_VARIABLE, run_node
 
@@ -36,10 +37,38 @@ def node(
             " remove the node.",
         ),
     ] = 0,
+    access_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--access-file",
+            metavar="FILE",
+            help="The access policy of a world with TLS, tokens or a closed peer network. The operator or `agentworld"
+            " up` writes this file, and the node reloads it while it runs.",
+        ),
+    ] = None,
+    internal_port: Annotated[
+        int,
+        typer.Option(
+            "--internal-port",
+            min=1,
+            max=65_535,
+            metavar="PORT",
+            help="The HTTPS port for probes, metrics and the control plane. It is opened only with --access-file.",
+        ),
+    ] = INTERNAL_PORT,
 ) -> None:
     """Run one node of a world, which votes, orders actions, stores blocks or serves clients according to its roles.
 
     SIGTERM or Ctrl-C stops the node cleanly: it hands over the leader lease and closes its files. Exits with code 1 if
     the node cannot start or continue; the last line of output gives the reason and a fix.
     """
-    raise typer.Exit(run_node(config, roles=roles, log_level=log_level, drain_seconds=drain_seconds))
+    raise typer.Exit(
+        run_node(
+            config,
+            roles=roles,
+            log_level=log_level,
+            drain_seconds=drain_seconds,
+            access_file=access_file,
+            internal_port=internal_port,
+        )
+    )

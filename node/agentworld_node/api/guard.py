@@ -1,0 +1,125 @@
+"""The guard, which authenticates every HTTP request and checks it against the role that its route requires.
+
+The decisions are in ``agentworld_core.access``. A route that declares no role is refused to everyone. The guard also
+checks the requests in progress again every second, so that revoking a token ends its event streams.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any
+
+from aiohttp import web
+
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.access import ROLE_LIMIT_HEADER, Client, Role, authenticate, authorize, limit_role
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
+from agentworld_node.access_file import AccessFile
+from agentworld_node.api.connections import Connection, connection_of
+from agentworld_node.api.requests import Handler
+from agentworld_node.api.tls import tls_required_error
+from agentworld_node.metrics import Metrics
+from agentworld_node.util.aio import sleep_aligned
+
+RECHECK_INTERVAL_SECONDS = 1.0
+PERMISSION_HEADER = "Agentworld-May"
+"""The response header that tells the web UI whether its user may submit actions (``play``) or only read (``look``)."""
+
+_PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play"}
+_ROLE_LIMITS = {role.value: role for role in _PERMISSIONS}
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Attempt:
+    """The properties of a request that decide whether it is allowed."""
+
+    required: Role
+    token: str | None = dataclasses.field(repr=False)
+    role_limit: Role | None
+    is_internal_port: bool
+    is_encrypted: bool
+
+
+class Guard:
+    """Enforces a node's access policy. ``roles`` maps the handler of each route to the role that it requires.
+
+    Without an access file, every client may use every route, unless a proxy limits its role.
+    """
+
+    def __init__(self, roles: Mapping[Any, Role], access: AccessFile | None, metrics: Metrics):
+        self._roles = roles
+        self._access = access
+        self._metrics = metrics
+        # The requests in progress are grouped, so that thousands of streams with one token need only one check.
+        self._in_progress: dict[_Attempt, set[Connection]] = {}
+
+    @web.middleware
+    async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Run the handler if the request is allowed, and otherwise raise the reason."""
+        connection = connection_of(request)
+        connection.client = None
+        try:
+            attempt = self._describe(request, connection)
+            connection.client = self._admit(attempt)
+        except AgentWorldError as error:
+            self._metrics.count("agentworld_http_denied_total", code=error.code)
+            raise
+        connections = self._in_progress.setdefault(attempt, set())
+        connections.add(connection)
+        try:
+            return await handler(request)
+        finally:
+            connections.discard(connection)
+            if not connections:
+                del self._in_progress[attempt]
+
+    async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Tell a restricted client its role, and keep shared caches from serving its response to other clients."""
+        connection = request.transport.get_protocol() if request.transport else None
+        client = connection.client if isinstance(connection, Connection) else None
+        if client is not None and client.role in _PERMISSIONS:
+            response.headers[PERMISSION_HEADER] = _PERMISSIONS[client.role]
+            response.headers["Cache-Control"] = response.headers["Cache-Control"].replace("public", "private")
+
+    async def end_revoked_requests(self) -> None:
+        """Disconnect, until canceled, the requests in progress that the current policy no longer allows."""
+        while self._access is not None:
+            await sleep_aligned(RECHECK_INTERVAL_SECONDS)
+            for attempt, connections in list(self._in_progress.items()):
+                try:
+                    self._admit(attempt)
+                except AgentWorldError:
+                    # The client learns the reason when it reconnects.
+                    for connection in list(connections):
+                        connection.reset()
+
+    def _describe(self, request: web.Request, connection: Connection) -> _Attempt:
+        # For an unknown path or method, aiohttp's own handler raises 404 or 405, which reveals nothing.
+        required = Role.NONE if request.match_info.http_exception else self._roles.get(request.match_info.handler)
+        if required is None:
+            raise Unauthorized("this route declares no role, so it is refused", field="path", value=request.path)
+        limit = request.headers.get(ROLE_LIMIT_HEADER)
+        if limit is not None and limit not in _ROLE_LIMITS:
+            raise InvalidField(f"must be {' or '.join(_ROLE_LIMITS)}", field=ROLE_LIMIT_HEADER)
+        # Other schemes are ignored, because a proxy with basic authentication passes its own credentials on.
+        scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+        return _Attempt(
+            required=required,
+            token=token.strip() if scheme.lower() == "bearer" else None,
+            role_limit=_ROLE_LIMITS[limit] if limit else None,
+            is_internal_port=connection.is_internal,
+            is_encrypted=request.secure,
+        )
+
+    def _admit(self, attempt: _Attempt) -> Client:
+        """Return the client of a request that the current policy allows, and otherwise raise the reason."""
+        policy = None if self._access is None else self._access.policy
+        if policy is not None and policy.tls is not None and not attempt.is_encrypted:
+            raise tls_required_error()  # the connection was opened before TLS was turned on
+        client = authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port, now_ms=unix_ms())
+        if attempt.role_limit is not None:
+            client = limit_role(client, attempt.role_limit)
+        authorize(client, attempt.required)
+        return client
