@@ -1384,7 +1384,7 @@ spec:
               conditions:
                 description: 'Current conditions of the Validator: Ready, InSync, Member, KeyReady and Degraded.'
                 type: array
-                maxItems: 16
+                maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:

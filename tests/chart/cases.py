@@ -413,7 +413,58 @@ MODULES = [
     Case("unknown approval", module(approval="manual"), "spec.approval"),
 ]
 
-CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *FORMATS, *POD_INPUTS]
+
+def balancer(**fields: Any) -> dict[str, Any]:
+    return world("gateway.service", {"type": "LoadBalancer", **fields})
+
+
+def peers(*items: Any, **others: Any) -> dict[str, Any]:
+    return world("gateway.networkPolicyPeers", list(items), **others)
+
+
+def token(**fields: Any) -> dict[str, Any]:
+    return world("gateway.access.tokens", [{"name": "team", "role": "Read", **fields}])
+
+
+ADDRESS_RANGE = format_of("spec.gateway.service.loadBalancerSourceRanges[]")
+EXPOSURE = [
+    Case("a restricted load balancer", balancer(
+        loadBalancerSourceRanges=["203.0.113.0/24", "0.0.0.0/0", "2001:db8::/32", "::/0"],
+        externalTrafficPolicy="Local", nodePort=30080)),
+    Case("observers on a fixed node port", world("observers.service", {"type": "NodePort", "nodePort": 30081})),
+    Case("an address for a range", balancer(loadBalancerSourceRanges=["203.0.113.7"]), ADDRESS_RANGE),
+    Case("an octet too large", balancer(loadBalancerSourceRanges=["203.0.256.0/24"]), ADDRESS_RANGE),
+    Case("a prefix too long", balancer(loadBalancerSourceRanges=["203.0.113.0/33"]), ADDRESS_RANGE),
+    Case("ranges without a load balancer", balancer(type="NodePort", loadBalancerSourceRanges=["10.0.0.0/8"]),
+         Rule("self.loadBalancerSourceRanges")),
+    Case("traffic policy inside the cluster", world("observers.service.externalTrafficPolicy", "Local"),
+         Rule("self.externalTrafficPolicy")),
+    Case("node port inside the cluster", world("gateway.service.nodePort", 30080), Rule("self.nodePort")),
+    Case("no peers", peers()),
+    Case("every kind of peer", peers(
+        {"podSelector": {}}, {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": "agent"}}},
+        {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}})),
+    Case("an empty peer", peers({}), Rule("has(self.ipBlock)")),
+    Case("a peer of two kinds", peers({"podSelector": {}, "ipBlock": {"cidr": "10.0.0.0/8"}}),
+         Rule("has(self.ipBlock)")),
+    Case("peers without a policy", peers(network={"networkPolicy": False}),
+         Rule("self.spec.gateway.networkPolicyPeers")),
+    Case("an Ingress", world("gateway.ingress", {"host": "*.example.com", "className": "nginx", "tls": {}})),
+    Case("an Ingress without a host", world("gateway.ingress", {"className": "nginx"}), "spec.gateway.ingress.host"),
+    Case("a URL for a host", world("gateway.ingress.host", "https://a.example"),
+         format_of("spec.gateway.ingress.host")),
+    Case("a route", world("gateway.httpRoute", {"parentRefs": [{"name": "edge", "sectionName": "https"}]})),
+    Case("a route without a parent", world("gateway.httpRoute.parentRefs", []), "spec.gateway.httpRoute.parentRefs"),
+    Case("a parent with a slash", world("gateway.httpRoute.parentRefs", [{"name": "infra/edge"}]),
+         format_of("spec.gateway.httpRoute.parentRefs[].name")),
+    Case("peers on port 8081 of an open world", world("network.port", 8081)),
+    Case("peers on the internal port", world("network", {"port": 8081, "peers": "Members"}), Rule("!= 8081")),
+    Case("a name for a peer id", world("network.allowedPeers", ["ada"]), format_of("spec.network.allowedPeers[]")),
+    Case("a token in capitals", token(name="Team"), format_of("spec.gateway.access.tokens[].name")),
+    Case("a generation of a given token", token(secretRef={"name": "a"}, generation=2), Rule("self.generation == 1")),
+]  # fmt: skip
+
+CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *FORMATS, *POD_INPUTS, *EXPOSURE]
 
 # The largest objects that the schema allows. They must fit the runtime CEL cost budget and the object size limit.
 LARGEST = [

@@ -7,12 +7,20 @@ import re
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
+from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_peer_id
 from agentworld_core.manifests.access_spec import AccessSpec, TlsSpec
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
+from agentworld_core.manifests.exposure_spec import (
+    HttpRouteSpec,
+    IngressSpec,
+    NetworkPolicyPeers,
+    address_range,
+    network_policy_peers,
+)
 from agentworld_core.manifests.fields import (
     ID_UNCHANGED_RULE,
     Check,
@@ -459,10 +467,47 @@ class StorageSpec:
 class ServiceSpec:
     """The settings of the Kubernetes Service for gateways or observers."""
 
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0"
+            " || self.type == 'LoadBalancer'",
+            "loadBalancerSourceRanges requires the type LoadBalancer: change the type, or use networkPolicyPeers",
+            ".loadBalancerSourceRanges",
+        ),
+        Rule(
+            "!has(self.externalTrafficPolicy) || self.type != 'ClusterIP'",
+            "externalTrafficPolicy requires the type NodePort or LoadBalancer: change the type, or remove the field",
+            ".externalTrafficPolicy",
+        ),
+        Rule(
+            "!has(self.nodePort) || self.type != 'ClusterIP'",
+            "nodePort requires the type NodePort or LoadBalancer: change the type, or remove the field",
+            ".nodePort",
+        ),
+    )
+
     type: Annotated[str, choice("ClusterIP", "NodePort", "LoadBalancer")] = "ClusterIP"  #: Type of the Service.
     port: Annotated[int, integer(1, 65_535)] = 8080  #: HTTP port of the Service.
     #: Annotations to add to the Service.
     annotations: Annotated[Mapping[str, str], object_annotations()] = dataclasses.field(default_factory=dict)
+    #: Address ranges, such as 203.0.113.0/24, from which the load balancer accepts connections. Requires the type
+    #: LoadBalancer. If omitted, it accepts connections from everywhere.
+    load_balancer_source_ranges: Annotated[tuple[str, ...], unique_strings(address_range, 64)] = ()
+    #: Routing of connections from outside the cluster. Local preserves the client's address, which limits per address
+    #: and an ipBlock in networkPolicyPeers need. Requires the type NodePort or LoadBalancer. Defaults to Cluster.
+    external_traffic_policy: Annotated[str, choice("Cluster", "Local")] = ""
+    #: Port on the Kubernetes nodes that leads to the HTTP port, usually from 30000 to 32767. Requires the type NodePort
+    #: or LoadBalancer. If omitted, Kubernetes chooses one.
+    node_port: Annotated[int | None, integer(1, 65_535)] = None
+
+    def __post_init__(self) -> None:
+        if self.load_balancer_source_ranges and self.type != "LoadBalancer":
+            remedy = "change the type, or use networkPolicyPeers"
+            raise InvalidField("requires the type LoadBalancer", field="loadBalancerSourceRanges", remedy=remedy)
+        for field, value in (("externalTrafficPolicy", self.external_traffic_policy), ("nodePort", self.node_port)):
+            if value and self.type == "ClusterIP":
+                remedy = "change the type, or remove the field"
+                raise InvalidField("requires the type NodePort or LoadBalancer", field=field, remedy=remedy)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -470,6 +515,7 @@ class ObserverServiceSpec(ServiceSpec):
     """The settings of the observers' Service. A NodePort or LoadBalancer Service also exposes the peer port."""
 
     RULES: ClassVar = (
+        *ServiceSpec.RULES,
         Rule(
             "!has(self.port) || !has(self.peerPort) || self.port != self.peerPort",
             "port and peerPort must differ: choose two different ports",
@@ -481,6 +527,7 @@ class ObserverServiceSpec(ServiceSpec):
     peer_port: Annotated[int, integer(1, 65_535)] = 4001
 
     def __post_init__(self) -> None:
+        ServiceSpec.__post_init__(self)
         if self.peer_port == self.port:
             raise InvalidField(
                 "must differ from port", field="peerPort", value=self.peer_port, remedy="choose two different ports"
@@ -508,6 +555,17 @@ class FollowerSpec:
     template: Annotated[FollowerTemplate, section(FollowerTemplate, default=None)] = dataclasses.field(
         default_factory=FollowerTemplate
     )
+    #: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress controller or Gateway,
+    #: if there is one. The operator and the World's own pods are always admitted, and an empty list admits only them.
+    #: If omitted, every client is admitted. Requires spec.network.networkPolicy.
+    network_policy_peers: Annotated[
+        NetworkPolicyPeers | None,
+        network_policy_peers,
+        Rule(
+            "!has(self.{path}) || self.spec.network.networkPolicy",
+            "networkPolicyPeers requires spec.network.networkPolicy: set that field to true, or remove the peers",
+        ),
+    ] = None
 
 
 _host_name = matching(
@@ -538,6 +596,11 @@ class GatewaySpec(FollowerSpec):
     #: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and the control routes
     #: then move to the internal port. If omitted, every client may use every route.
     access: AccessSpec | None = None
+    #: Create the Ingress <world>-gateway, which routes a host name to the gateways.
+    ingress: IngressSpec | None = None
+    #: Create the HTTPRoute <world>-gateway, which attaches the gateways to a Gateway of the Kubernetes Gateway API.
+    #: With spec.gateway.tls, most Gateways also need a BackendTLSPolicy, which you create.
+    http_route: HttpRouteSpec | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -689,6 +752,16 @@ class UpdateStrategySpec:
 class WorldSpec:
     """The ``spec`` of a World, with defaults applied."""
 
+    RULES: ClassVar = (
+        Rule(
+            f"self.network.port != {INTERNAL_PORT} || !(has(self.gateway.tls) || has(self.gateway.access)"
+            " || (has(self.network.peers) && self.network.peers == 'Members'))",
+            f"port {INTERNAL_PORT} is the internal port of a World with TLS, tokens or a closed peer network: use"
+            " another port, such as 4001",
+            ".network.port",
+        ),
+    )
+
     #: Id of the world on the network and in every signature. Defaults to the name of this resource. Immutable.
     world_id: Annotated[
         str,
@@ -791,6 +864,16 @@ class WorldSpec:
         if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
             message = "a single party cannot roll back a shared world or replace its keys"
             raise InvalidField(message, field="restore", remedy="remove height and newKeys")
+        if self.is_protected and self.network.port == INTERNAL_PORT:
+            message = "is the internal port of a World with TLS, tokens or a closed peer network"
+            remedy = "use another port, such as 4001"
+            raise InvalidField(message, field="network.port", value=INTERNAL_PORT, remedy=remedy)
+        for name, followers in (("gateway", self.gateway), ("observers", self.observers)):
+            if followers.network_policy_peers is not None and not self.network.network_policy:
+                remedy = "set that field to true, or remove the peers"
+                raise InvalidField(
+                    "requires spec.network.networkPolicy", field=f"{name}.networkPolicyPeers", remedy=remedy
+                )
 
     @property
     def is_protected(self) -> bool:

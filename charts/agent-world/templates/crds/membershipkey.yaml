@@ -309,7 +309,7 @@ spec:
               conditions:
                 description: 'Current conditions of the MembershipKey: Ready, Rotating, RevocationsConverged and Degraded.'
                 type: array
-                maxItems: 16
+                maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:

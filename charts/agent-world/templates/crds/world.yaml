@@ -2056,6 +2056,45 @@ spec:
                         additionalProperties:
                           type: string
                           maxLength: 4096
+                      loadBalancerSourceRanges:
+                        description: Address ranges, such as 203.0.113.0/24, from which the load balancer accepts connections.
+                          Requires the type LoadBalancer. If omitted, it accepts connections from everywhere.
+                        type: array
+                        maxItems: 64
+                        x-kubernetes-list-type: set
+                        items:
+                          type: string
+                          maxLength: 43
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                            message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32 or
+                              2001:db8::/32'
+                      externalTrafficPolicy:
+                        description: Routing of connections from outside the cluster. Local preserves the client's address,
+                          which limits per address and an ipBlock in networkPolicyPeers need. Requires the type NodePort or
+                          LoadBalancer. Defaults to Cluster.
+                        type: string
+                        maxLength: 32
+                        enum: [Cluster, Local]
+                      nodePort:
+                        description: Port on the Kubernetes nodes that leads to the HTTP port, usually from 30000 to 32767.
+                          Requires the type NodePort or LoadBalancer. If omitted, Kubernetes chooses one.
+                        type: integer
+                        format: int32
+                        minimum: 1
+                        maximum: 65535
+                    x-kubernetes-validations:
+                    - rule: '!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0 || self.type
+                        == ''LoadBalancer'''
+                      message: 'loadBalancerSourceRanges requires the type LoadBalancer: change the type, or use networkPolicyPeers'
+                      fieldPath: .loadBalancerSourceRanges
+                    - rule: '!has(self.externalTrafficPolicy) || self.type != ''ClusterIP'''
+                      message: 'externalTrafficPolicy requires the type NodePort or LoadBalancer: change the type, or remove
+                        the field'
+                      fieldPath: .externalTrafficPolicy
+                    - rule: '!has(self.nodePort) || self.type != ''ClusterIP'''
+                      message: 'nodePort requires the type NodePort or LoadBalancer: change the type, or remove the field'
+                      fieldPath: .nodePort
                     default: {}
                   template:
                     description: Template for these pods.
@@ -3232,6 +3271,128 @@ spec:
                         v.name == m.name))'
                       message: 'each mount must name an item of volumes: add the volume, or remove the mount'
                       fieldPath: .volumeMounts
+                  networkPolicyPeers:
+                    description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
+                      controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
+                      an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
+                    type: array
+                    maxItems: 32
+                    x-kubernetes-list-type: atomic
+                    items:
+                      description: A set of clients, written as in the `from` list of a NetworkPolicy.
+                      type: object
+                      properties:
+                        namespaceSelector:
+                          description: Selects namespaces by label. Without podSelector, all their pods are admitted. {} selects
+                            all namespaces.
+                          type: object
+                          properties:
+                            matchLabels:
+                              description: Labels that an object must have, with exactly these values.
+                              type: object
+                              maxProperties: 32
+                              additionalProperties:
+                                type: string
+                                maxLength: 63
+                            matchExpressions:
+                              description: Label requirements, all of which must be met.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: atomic
+                              items:
+                                description: A requirement on the value or the presence of one label.
+                                type: object
+                                required: [key, operator]
+                                properties:
+                                  key:
+                                    description: Label key that the requirement applies to.
+                                    type: string
+                                    maxLength: 316
+                                    minLength: 1
+                                  operator:
+                                    description: Relationship between the label and the values.
+                                    type: string
+                                    maxLength: 32
+                                    enum: [In, NotIn, Exists, DoesNotExist]
+                                  values:
+                                    description: Values to compare with. Required for In and NotIn, and must be empty for
+                                      Exists and DoesNotExist.
+                                    type: array
+                                    maxItems: 32
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: string
+                                      maxLength: 63
+                        podSelector:
+                          description: Selects pods by label. Without namespaceSelector, only the World's namespace is searched.
+                            {} selects all pods.
+                          type: object
+                          properties:
+                            matchLabels:
+                              description: Labels that an object must have, with exactly these values.
+                              type: object
+                              maxProperties: 32
+                              additionalProperties:
+                                type: string
+                                maxLength: 63
+                            matchExpressions:
+                              description: Label requirements, all of which must be met.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: atomic
+                              items:
+                                description: A requirement on the value or the presence of one label.
+                                type: object
+                                required: [key, operator]
+                                properties:
+                                  key:
+                                    description: Label key that the requirement applies to.
+                                    type: string
+                                    maxLength: 316
+                                    minLength: 1
+                                  operator:
+                                    description: Relationship between the label and the values.
+                                    type: string
+                                    maxLength: 32
+                                    enum: [In, NotIn, Exists, DoesNotExist]
+                                  values:
+                                    description: Values to compare with. Required for In and NotIn, and must be empty for
+                                      Exists and DoesNotExist.
+                                    type: array
+                                    maxItems: 32
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: string
+                                      maxLength: 63
+                        ipBlock:
+                          description: Selects clients outside the cluster by their address.
+                          type: object
+                          required: [cidr]
+                          properties:
+                            cidr:
+                              description: Range of addresses in CIDR notation, such as 203.0.113.0/24.
+                              type: string
+                              maxLength: 43
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                                message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
+                                  or 2001:db8::/32'
+                            except:
+                              description: Ranges within cidr that are excluded.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: set
+                              items:
+                                type: string
+                                maxLength: 43
+                                x-kubernetes-validations:
+                                - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                                  message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
+                                    or 2001:db8::/32'
+                      x-kubernetes-validations:
+                      - rule: has(self.ipBlock) != (has(self.namespaceSelector) || has(self.podSelector))
+                        message: 'a peer must select either addresses or pods: set either ipBlock, or at least one of namespaceSelector
+                          and podSelector'
                   rateLimit:
                     description: Limit on the rate at which one client address may submit actions to one node. Each action
                       in a request counts, but reads and actions signed by governance keys do not. If omitted, there is no
@@ -3380,6 +3541,121 @@ spec:
                             message: 'generation applies only to generated tokens: rotate a token with a secretRef by editing
                               its Secret'
                             fieldPath: .generation
+                  ingress:
+                    description: Create the Ingress <world>-gateway, which routes a host name to the gateways.
+                    type: object
+                    required: [host]
+                    properties:
+                      host:
+                        description: DNS name under which clients reach the world, such as world.example.com.
+                        type: string
+                        maxLength: 253
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^([*][.])?[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                          message: 'is not a DNS name: use a lower-case name such as world.example.com, without a scheme,
+                            a port or a path'
+                      className:
+                        description: Name of the IngressClass. If omitted, the cluster's default class is used.
+                        type: string
+                        maxLength: 253
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                          message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
+                      annotations:
+                        description: Annotations to add to the Ingress. They override the operator's annotations for ingress-nginx,
+                          which set the backend protocol, the read timeout and the maximum request size.
+                        type: object
+                        maxProperties: 32
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                      tls:
+                        description: Serve HTTPS at the Ingress. Defaults to the certificate of spec.gateway.tls. If both
+                          are omitted, the Ingress serves plain HTTP.
+                        type: object
+                        properties:
+                          secretRef:
+                            description: Secret of the type kubernetes.io/tls with a certificate for host. If omitted, the
+                              Ingress controller uses its default certificate.
+                            type: object
+                            required: [name]
+                            properties:
+                              name:
+                                description: Name of the Secret, in the namespace of this resource.
+                                type: string
+                                maxLength: 253
+                                minLength: 1
+                  httpRoute:
+                    description: Create the HTTPRoute <world>-gateway, which attaches the gateways to a Gateway of the Kubernetes
+                      Gateway API. With spec.gateway.tls, most Gateways also need a BackendTLSPolicy, which you create.
+                    type: object
+                    required: [parentRefs]
+                    properties:
+                      parentRefs:
+                        description: Gateways that the route attaches to. Their listeners must allow routes from the namespace
+                          of the World.
+                        type: array
+                        maxItems: 16
+                        x-kubernetes-list-type: atomic
+                        minItems: 1
+                        items:
+                          description: A Gateway of the Kubernetes Gateway API, or one of its listeners.
+                          type: object
+                          required: [name]
+                          properties:
+                            name:
+                              description: Name of the Gateway.
+                              type: string
+                              maxLength: 253
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                                message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
+                            namespace:
+                              description: Namespace of the Gateway. Defaults to the namespace of the World.
+                              type: string
+                              maxLength: 253
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                                message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
+                            sectionName:
+                              description: Name of the listener, such as https. If omitted, the route attaches to all listeners,
+                                including plain HTTP ones.
+                              type: string
+                              maxLength: 253
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                                message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
+                            port:
+                              description: Port of the listeners to attach to.
+                              type: integer
+                              format: int32
+                              minimum: 1
+                              maximum: 65535
+                      hostnames:
+                        description: DNS names under which clients reach the world. If omitted, the route serves all names
+                          of its listeners.
+                        type: array
+                        maxItems: 16
+                        x-kubernetes-list-type: set
+                        items:
+                          type: string
+                          maxLength: 253
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^([*][.])?[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                            message: 'is not a DNS name: use a lower-case name such as world.example.com, without a scheme,
+                              a port or a path'
+                      annotations:
+                        description: Annotations to add to the HTTPRoute.
+                        type: object
+                        maxProperties: 32
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                      disableTimeout:
+                        description: Turn off the Gateway's request timeout, which would cut event streams. Set it to false
+                          if the Gateway does not support timeouts in an HTTPRoute.
+                        type: boolean
+                        default: true
                 default: {}
               observers:
                 description: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
@@ -3417,6 +3693,33 @@ spec:
                         additionalProperties:
                           type: string
                           maxLength: 4096
+                      loadBalancerSourceRanges:
+                        description: Address ranges, such as 203.0.113.0/24, from which the load balancer accepts connections.
+                          Requires the type LoadBalancer. If omitted, it accepts connections from everywhere.
+                        type: array
+                        maxItems: 64
+                        x-kubernetes-list-type: set
+                        items:
+                          type: string
+                          maxLength: 43
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                            message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32 or
+                              2001:db8::/32'
+                      externalTrafficPolicy:
+                        description: Routing of connections from outside the cluster. Local preserves the client's address,
+                          which limits per address and an ipBlock in networkPolicyPeers need. Requires the type NodePort or
+                          LoadBalancer. Defaults to Cluster.
+                        type: string
+                        maxLength: 32
+                        enum: [Cluster, Local]
+                      nodePort:
+                        description: Port on the Kubernetes nodes that leads to the HTTP port, usually from 30000 to 32767.
+                          Requires the type NodePort or LoadBalancer. If omitted, Kubernetes chooses one.
+                        type: integer
+                        format: int32
+                        minimum: 1
+                        maximum: 65535
                       peerPort:
                         description: Port of the Service for peer-to-peer connections from other nodes. Must differ from port.
                         type: integer
@@ -3425,6 +3728,17 @@ spec:
                         maximum: 65535
                         default: 4001
                     x-kubernetes-validations:
+                    - rule: '!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0 || self.type
+                        == ''LoadBalancer'''
+                      message: 'loadBalancerSourceRanges requires the type LoadBalancer: change the type, or use networkPolicyPeers'
+                      fieldPath: .loadBalancerSourceRanges
+                    - rule: '!has(self.externalTrafficPolicy) || self.type != ''ClusterIP'''
+                      message: 'externalTrafficPolicy requires the type NodePort or LoadBalancer: change the type, or remove
+                        the field'
+                      fieldPath: .externalTrafficPolicy
+                    - rule: '!has(self.nodePort) || self.type != ''ClusterIP'''
+                      message: 'nodePort requires the type NodePort or LoadBalancer: change the type, or remove the field'
+                      fieldPath: .nodePort
                     - rule: '!has(self.port) || !has(self.peerPort) || self.port != self.peerPort'
                       message: 'port and peerPort must differ: choose two different ports'
                       fieldPath: .peerPort
@@ -4604,6 +4918,128 @@ spec:
                         v.name == m.name))'
                       message: 'each mount must name an item of volumes: add the volume, or remove the mount'
                       fieldPath: .volumeMounts
+                  networkPolicyPeers:
+                    description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
+                      controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
+                      an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
+                    type: array
+                    maxItems: 32
+                    x-kubernetes-list-type: atomic
+                    items:
+                      description: A set of clients, written as in the `from` list of a NetworkPolicy.
+                      type: object
+                      properties:
+                        namespaceSelector:
+                          description: Selects namespaces by label. Without podSelector, all their pods are admitted. {} selects
+                            all namespaces.
+                          type: object
+                          properties:
+                            matchLabels:
+                              description: Labels that an object must have, with exactly these values.
+                              type: object
+                              maxProperties: 32
+                              additionalProperties:
+                                type: string
+                                maxLength: 63
+                            matchExpressions:
+                              description: Label requirements, all of which must be met.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: atomic
+                              items:
+                                description: A requirement on the value or the presence of one label.
+                                type: object
+                                required: [key, operator]
+                                properties:
+                                  key:
+                                    description: Label key that the requirement applies to.
+                                    type: string
+                                    maxLength: 316
+                                    minLength: 1
+                                  operator:
+                                    description: Relationship between the label and the values.
+                                    type: string
+                                    maxLength: 32
+                                    enum: [In, NotIn, Exists, DoesNotExist]
+                                  values:
+                                    description: Values to compare with. Required for In and NotIn, and must be empty for
+                                      Exists and DoesNotExist.
+                                    type: array
+                                    maxItems: 32
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: string
+                                      maxLength: 63
+                        podSelector:
+                          description: Selects pods by label. Without namespaceSelector, only the World's namespace is searched.
+                            {} selects all pods.
+                          type: object
+                          properties:
+                            matchLabels:
+                              description: Labels that an object must have, with exactly these values.
+                              type: object
+                              maxProperties: 32
+                              additionalProperties:
+                                type: string
+                                maxLength: 63
+                            matchExpressions:
+                              description: Label requirements, all of which must be met.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: atomic
+                              items:
+                                description: A requirement on the value or the presence of one label.
+                                type: object
+                                required: [key, operator]
+                                properties:
+                                  key:
+                                    description: Label key that the requirement applies to.
+                                    type: string
+                                    maxLength: 316
+                                    minLength: 1
+                                  operator:
+                                    description: Relationship between the label and the values.
+                                    type: string
+                                    maxLength: 32
+                                    enum: [In, NotIn, Exists, DoesNotExist]
+                                  values:
+                                    description: Values to compare with. Required for In and NotIn, and must be empty for
+                                      Exists and DoesNotExist.
+                                    type: array
+                                    maxItems: 32
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: string
+                                      maxLength: 63
+                        ipBlock:
+                          description: Selects clients outside the cluster by their address.
+                          type: object
+                          required: [cidr]
+                          properties:
+                            cidr:
+                              description: Range of addresses in CIDR notation, such as 203.0.113.0/24.
+                              type: string
+                              maxLength: 43
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                                message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
+                                  or 2001:db8::/32'
+                            except:
+                              description: Ranges within cidr that are excluded.
+                              type: array
+                              maxItems: 16
+                              x-kubernetes-list-type: set
+                              items:
+                                type: string
+                                maxLength: 43
+                                x-kubernetes-validations:
+                                - rule: self.matches(r'^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
+                                  message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
+                                    or 2001:db8::/32'
+                      x-kubernetes-validations:
+                      - rule: has(self.ipBlock) != (has(self.namespaceSelector) || has(self.podSelector))
+                        message: 'a peer must select either addresses or pods: set either ipBlock, or at least one of namespaceSelector
+                          and podSelector'
                 default: {}
               trust:
                 description: Private certificate authorities (CAs) for connections to the bucket and to alert sinks, and for
@@ -5075,6 +5511,12 @@ spec:
                 maxLength: 32
                 enum: [Retain, Delete]
                 default: Retain
+            x-kubernetes-validations:
+            - rule: self.network.port != 8081 || !(has(self.gateway.tls) || has(self.gateway.access) || (has(self.network.peers)
+                && self.network.peers == 'Members'))
+              message: 'port 8081 is the internal port of a World with TLS, tokens or a closed peer network: use another port,
+                such as 4001'
+              fieldPath: .network.port
           status:
             description: Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost.
             type: object
@@ -5087,9 +5529,10 @@ spec:
                 maximum: 9007199254740991
               conditions:
                 description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
-                  Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.'
+                  Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
+                  If they apply, there are also AccessApplied, CertificateValid and ExposedUnprotected.'
                 type: array
-                maxItems: 16
+                maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
@@ -5746,6 +6189,80 @@ spec:
                     description: URL of the gateway Service inside the cluster.
                     type: string
                     maxLength: 2048
+              access:
+                description: 'Tokens, certificate and peer setting that the nodes were given. Not set unless the World sets
+                  spec.gateway.tls, spec.gateway.access or spec.network.peers: Members.'
+                type: object
+                properties:
+                  anonymous:
+                    description: 'Role of clients without a token: None, Read or Submit. Not set without spec.gateway.access.'
+                    type: string
+                    maxLength: 16
+                  tokens:
+                    description: Tokens of spec.gateway.access. Their values are only in their Secrets.
+                    type: array
+                    maxItems: 64
+                    x-kubernetes-list-type: map
+                    x-kubernetes-list-map-keys: [name]
+                    items:
+                      description: One bearer token, and the Secret that holds its value.
+                      type: object
+                      required: [name]
+                      properties:
+                        name:
+                          description: Name of the token.
+                          type: string
+                          maxLength: 63
+                          minLength: 1
+                        role:
+                          description: 'Role of the token: Read or Submit.'
+                          type: string
+                          maxLength: 16
+                        secretName:
+                          description: Name of the Secret that holds the token.
+                          type: string
+                          maxLength: 253
+                        secretKey:
+                          description: Key of the Secret's entry that holds the token.
+                          type: string
+                          maxLength: 253
+                        accepted:
+                          description: Whether the Secret holds a valid token. If it does not, the AccessApplied condition
+                            gives the cause.
+                          type: boolean
+                        generation:
+                          description: Generation of the value in the Secret. Set only for a generated token.
+                          type: integer
+                          format: int32
+                          minimum: 1
+                          maximum: 1000000
+                        previousExpiryTime:
+                          description: Time from which the value before the last rotation is rejected. Set only during the
+                            overlap of a generated token.
+                          type: string
+                          maxLength: 40
+                          format: date-time
+                  certificate:
+                    description: Certificate that is served. Not set without spec.gateway.tls.
+                    type: object
+                    properties:
+                      secretName:
+                        description: Name of the Secret in spec.gateway.tls.
+                        type: string
+                        maxLength: 253
+                      notAfter:
+                        description: Time at which the certificate expires. Not set while there is no usable certificate.
+                        type: string
+                        maxLength: 40
+                        format: date-time
+                      fingerprint:
+                        description: SHA-256 hash of the certificate, as 64 hex digits.
+                        type: string
+                        maxLength: 64
+                  peers:
+                    description: 'Nodes that may connect to the peer port: Anyone or Members.'
+                    type: string
+                    maxLength: 16
             default:
               observedGeneration: 0
         x-kubernetes-validations:
@@ -5787,4 +6304,10 @@ spec:
             : '''')'
           message: 'the storage class of a volume cannot be changed: create a new Validator instead'
           fieldPath: .spec.validators.template.storage.storageClassName
+        - rule: '!has(self.spec.gateway.networkPolicyPeers) || self.spec.network.networkPolicy'
+          message: 'networkPolicyPeers requires spec.network.networkPolicy: set that field to true, or remove the peers'
+          fieldPath: .spec.gateway.networkPolicyPeers
+        - rule: '!has(self.spec.observers.networkPolicyPeers) || self.spec.network.networkPolicy'
+          message: 'networkPolicyPeers requires spec.network.networkPolicy: set that field to true, or remove the peers'
+          fieldPath: .spec.observers.networkPolicyPeers
 {{- end }}

@@ -166,7 +166,7 @@ spec:
               conditions:
                 description: 'Current conditions of the WorldModule: Ready, Reconciling and Stalled.'
                 type: array
-                maxItems: 16
+                maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
