@@ -7,6 +7,8 @@ import json
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
+from agentworld_core.manifests.resources import WorldModule
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +29,11 @@ class Checkpoint:
     def encode(self) -> str:
         """Return the checkpoint as JSON."""
         return json.dumps(dataclasses.asdict(self), sort_keys=True)
+
+
+def revision_of(resource: WorldModule, source_hash: str) -> str:
+    """Return the revision that a WorldModule asks for. A new revision overrides drift and a rejection."""
+    return source_hash + resource.metadata.annotations.get(REAPPLY_ANNOTATION, "")
 
 
 def parse_checkpoint(text: str) -> Checkpoint:

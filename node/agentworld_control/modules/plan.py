@@ -1,6 +1,6 @@
 """Decide the next governance actions that bring a module to its target. Nothing here does I/O.
 
-A proposal is advanced only if its change set equals the one that was computed from the target, whoever created it.
+A proposal by any author is advanced, but only if its change set equals the one that was computed from the target.
 Parties that build the same code compute the same change set, and all of them choose the oldest such proposal.
 """
 
@@ -57,6 +57,7 @@ class Deployment:
 
     reason: str
     module_id: str
+    is_deactivation: bool = False
     version: str = ""
     since_height: int = 0
     proposal: int = 0
@@ -96,6 +97,7 @@ def plan_deployment(
     state = Deployment(
         reason=conditions.DEPLOYING,
         module_id=target.module_id,
+        is_deactivation=target.module is None,
         version=view.active_version,
         since_height=view.switch_height,
     )

@@ -12,6 +12,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 
 _REAPPLY = f"change the source, or set the annotation {REAPPLY_ANNOTATION} to a new value"
+_DEACTIVATE = "run `agentworld module deactivate {} --reason TEXT`, or recreate the WorldModule to keep the module"
 _STALLED_MESSAGES = {
     conditions.DRIFTED: "the module was changed by hand at height {height}, and {active}; to deploy again, {reapply}",
     conditions.PROPOSAL_REJECTED: "proposal {proposal} was rejected ({detail}); to propose again, {reapply}",
@@ -43,9 +44,19 @@ def module_status(
     ``source_hash`` identifies the desired source, and is shown once that source is active. ``download`` is a command
     that fetches the built module, for holders of offline keys.
     """
+    before = {row["type"]: row for row in previous.get("conditions") or ()}
+    found = module_conditions(outcome, download=download)
+    return {
+        "observedGeneration": generation,
+        **module_fields(outcome, previous, source_hash=source_hash),
+        "conditions": conditions.serialize_conditions(found, before, now_ms=now_ms),
+    }
+
+
+def module_fields(outcome: Deployment | Blocked, previous: Mapping[str, Any], *, source_hash: str) -> dict[str, Any]:
+    """Return the fields of a status that describe the active code and the current change."""
     if isinstance(outcome, Blocked):
         fields = {name: previous.get(name) for name in ("version", "sourceHash", "sinceHeight")}
-        found = _blocked_conditions(outcome)
     else:
         active_hash = previous.get("sourceHash") if previous.get("version") == outcome.version else None
         fields = {
@@ -56,17 +67,17 @@ def module_status(
             "forClients": list(outcome.for_clients) or None,
             "missingSignatures": list(outcome.missing_signatures) or None,
         }
-        message = describe_deployment(outcome, download=download)
-        if outcome.is_done:
-            found = [true(READY, outcome.reason, message), *kstatus_conditions()]
-        else:
-            found = _blocked_conditions(Blocked(outcome.reason, message, outcome.reason in _STALLED_MESSAGES))
-    before = {row["type"]: row for row in previous.get("conditions") or ()}
-    return {
-        "observedGeneration": generation,
-        **{name: value for name, value in fields.items() if value is not None},
-        "conditions": conditions.serialize_conditions(found, before, now_ms=now_ms),
-    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def module_conditions(outcome: Deployment | Blocked, *, download: str = "") -> list[Condition]:
+    """Return the conditions Ready, Reconciling and Stalled of a WorldModule."""
+    if isinstance(outcome, Blocked):
+        return _blocked_conditions(outcome)
+    message = describe_deployment(outcome, download=download)
+    if outcome.is_done:
+        return [true(READY, outcome.reason, message), *kstatus_conditions()]
+    return _blocked_conditions(Blocked(outcome.reason, message, outcome.reason in _STALLED_MESSAGES))
 
 
 def _blocked_conditions(blocked: Blocked) -> list[Condition]:
@@ -78,11 +89,13 @@ def _blocked_conditions(blocked: Blocked) -> list[Condition]:
 
 
 def describe_deployment(state: Deployment, *, download: str = "") -> str:
-    """Describe the state of a deployment, and the remedy if it cannot continue by itself."""
+    """Describe the state of a deployment, and the remedy if it cannot continue automatically."""
     active = f"{state.module_id} {state.version} is active" if state.version else f"{state.module_id} is not active"
     if state.reason in _STALLED_MESSAGES:
+        # A deleted WorldModule has neither a source nor annotations.
+        reapply = _DEACTIVATE.format(state.module_id) if state.is_deactivation else _REAPPLY
         return _STALLED_MESSAGES[state.reason].format(
-            height=state.since_height, active=active, proposal=state.proposal, detail=state.detail, reapply=_REAPPLY
+            height=state.since_height, active=active, proposal=state.proposal, detail=state.detail, reapply=reapply
         )
     if state.is_done:
         return f"{active} since height {state.since_height}" if state.version else active

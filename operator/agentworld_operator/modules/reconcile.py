@@ -16,13 +16,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuiltModule, download_files, source_hash
+from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, describe_deployment
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
+from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import World, WorldModule, parse_manifest
 from agentworld_operator.errors import AlreadyExists, KubernetesError, NotLeading, describe_error
 from agentworld_operator.modules.build import ModuleBuild
@@ -128,7 +129,7 @@ class _Reconcile:
 
     async def run(self, resources: Sequence[Object]) -> ModulesOutcome:
         """Deactivate the modules whose resource is gone, deploy the others, and clean up."""
-        await self._store.load()
+        await self._store.load(has_resources=bool(resources))
         owners: dict[str, str] = {}
         for raw in sorted(resources, key=lambda raw: (raw["metadata"]["creationTimestamp"], name_of(raw))):
             owners.setdefault(_module_id_of(raw), name_of(raw))
@@ -172,8 +173,9 @@ class _Reconcile:
             deploy_module,
             module=built,
             manual=build.module.spec.approval == MANUAL,
-            revision=build.source_hash + build.module.metadata.annotations.get(REAPPLY_ANNOTATION, ""),
+            revision=revision_of(build.module, build.source_hash),
         )
+        await self._store.adopt_record(built.module_id)
         outcome = await self._run_on_ledger(built.module_id, deploy)
         download = ""
         if isinstance(outcome, Deployment) and outcome.needs_download:
@@ -228,7 +230,6 @@ class _Reconcile:
 
         record = self._store.record(module_id)
         checkpoint = record.checkpoint if record.genesis_hash == access.genesis_hash else ""
-        await save(checkpoint)  # from here on, a deletion of the resource must be reconciled with the ledger
         try:
             async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
                 return await step(client, signers=access.signers, checkpoint=checkpoint, save=save)

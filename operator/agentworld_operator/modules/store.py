@@ -10,7 +10,6 @@ says. Permission to create ConfigMaps must not be enough to deactivate a module.
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import logging
 from collections.abc import Mapping
@@ -25,7 +24,7 @@ log = logging.getLogger(__name__)
 
 MODULE_WORLD_LABEL = "agentworld.dev/module-world"
 MODULE_LABEL = "agentworld.dev/module"
-_KINDS = ("Secret", "ConfigMap", "Pod")
+_TEMPORARY_KINDS = ("Pod", "ConfigMap")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,11 +78,20 @@ class ModuleStore:
         self._objects: dict[str, dict[str, Object]] = {}
         self._used_names: set[str] = set()
 
-    async def load(self) -> None:
-        """List the objects from the API server."""
+    async def load(self, *, has_resources: bool) -> None:
+        """List the objects from the API server.
+
+        The records are listed even for a World without WorldModules, because they may belong to deleted ones.
+        """
+        self._objects = {"Secret": await self._list("Secret")}
+        # A record is created before the other objects of its module, and deleted after them.
+        is_used = has_resources or bool(self._objects["Secret"])
+        for kind in _TEMPORARY_KINDS:
+            self._objects[kind] = await self._list(kind) if is_used else {}
+
+    async def _list(self, kind: str) -> dict[str, Object]:
         labels = {MODULE_WORLD_LABEL: self._world.name}
-        lists = await asyncio.gather(*(self._kube.find(kind, self._world.namespace, labels=labels) for kind in _KINDS))
-        self._objects = {kind: objects.by_name(listed) for kind, listed in zip(_KINDS, lists, strict=True)}
+        return objects.by_name(await self._kube.find(kind, self._world.namespace, labels=labels))
 
     @property
     def pods(self) -> Mapping[str, Object]:
@@ -119,8 +127,15 @@ class ModuleStore:
             patch = {"metadata": metadata, "data": data}
             secrets[name] = await self._kube.patch("Secret", self._world.namespace, name, patch)
 
+    async def adopt_record(self, module_id: str) -> None:
+        """Make this World the owner of a record that has outlived an earlier World of the same name."""
+        await self.update_record(module_id)
+
     async def delete_record(self, module_id: str) -> None:
-        """Delete a module's record."""
+        """Delete a module's pods and ConfigMaps, and then its record."""
+        for live in self._temporary_objects():
+            if label(live, MODULE_LABEL) == module_id:
+                await self._delete(self._objects[live["kind"]].pop(name_of(live)))
         await self._delete(self._objects["Secret"].pop(self.record_name(module_id)))
 
     async def ensure(self, desired: Object) -> None:
@@ -137,9 +152,13 @@ class ModuleStore:
 
     async def delete_unused(self) -> None:
         """Delete the pods and ConfigMaps of finished and superseded builds."""
-        for live in (*self.pods.values(), *self._objects["ConfigMap"].values()):
-            if name_of(live) not in self._used_names and not is_deleting(live):
+        for live in self._temporary_objects():
+            if name_of(live) not in self._used_names:
                 await self._delete(live)
+
+    def _temporary_objects(self) -> list[Object]:
+        """Return the pods and ConfigMaps that are not already being deleted."""
+        return [live for kind in _TEMPORARY_KINDS for live in self._objects[kind].values() if not is_deleting(live)]
 
     async def _delete(self, live: Object) -> None:
         log.info("delete %s %s/%s", live["kind"], self._world.namespace, name_of(live))

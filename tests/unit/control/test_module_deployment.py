@@ -20,7 +20,7 @@ from agentworld_client.governance import Governor, commit_all, read_proposal, re
 from agentworld_control.modules import deploy
 from agentworld_control.modules.build import BuiltModule, download_files
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked, module_status
+from agentworld_control.modules.status import Blocked, describe_deployment, module_status
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import genesis_module
@@ -319,6 +319,17 @@ async def test_a_rejection_by_a_person_holds_until_the_next_revision(world: Worl
     await (await world.person()).reject(1, "not on Friday")
     assert (await plane.reaches("ProposalRejected", FIRST)).detail == "not on Friday"
     await plane.reaches("Active", FIRST, revision="again")
+
+
+async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world: World, plane: ControlPlane) -> None:
+    await plane.reaches("Active", FIRST)
+    await world.set_governance("gov", "b", threshold=2)
+    pending = await plane.reaches("SignaturesMissing", None)
+    await (await world.person("b")).reject(pending.proposal, "still in use")
+    message = describe_deployment(await plane.reaches("ProposalRejected", None))
+    assert "agentworld module deactivate counter" in message
+    assert "annotation" not in message
+    await plane.reaches("Active", FIRST)
 
 
 @pytest.mark.parametrize("saw_activation", [True, False])

@@ -14,6 +14,7 @@ import pytest
 from agentworld_client.util.clock import timestamp
 from agentworld_control.modules.build import BuildFailed, BuiltModule, encode_build_output
 from agentworld_control.modules.plan import Deployment
+from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError, NotLeading
@@ -70,7 +71,8 @@ class Cluster:
         """Stand in for both deploy_module and deactivate_module."""
         module_id = module_id or module.module_id
         self.calls.append(options)
-        await options["save"](options.get("revision", "inactive"))
+        if (checkpoint := options.get("revision", "inactive")) != options["checkpoint"]:
+            await options["save"](checkpoint)
         match self.obstacles.get(module_id):
             case Deployment() as state:
                 return state
@@ -440,3 +442,46 @@ async def test_a_missing_reference_stalls_after_a_grace_period(
     cluster.harness.now_ms += 31_000
     await cluster.settle()
     assert cluster.state() == f"Stalled {reason}"
+
+
+async def test_an_error_that_persists_stalls_after_a_grace_period(cluster: Cluster) -> None:
+    cluster.obstacles["town"] = InvalidField("is damaged", field="deployment checkpoint")
+    await cluster.settle()
+    assert cluster.state() == "Reconciling ReconcileFailed"
+    cluster.harness.now_ms += 31_000
+    await cluster.settle()
+    assert cluster.state() == "Stalled ReconcileFailed"
+    del cluster.obstacles["town"]
+    await cluster.settle()
+    assert cluster.state() == "Ready Active"
+
+
+async def test_a_record_without_an_owner_is_adopted(cluster: Cluster) -> None:
+    await cluster.settle()
+    owners = cluster.kube.read("Secret", "aurora.module.town")["metadata"]["ownerReferences"]
+    cluster.kube.merge("Secret", "aurora.module.town", {"metadata": {"ownerReferences": None}})
+    await cluster.settle()
+    assert cluster.kube.read("Secret", "aurora.module.town")["metadata"]["ownerReferences"] == owners
+
+
+@pytest.mark.parametrize("write", [1, 2, 3])
+async def test_a_deletion_during_a_build_leaves_nothing_after_a_kill(cluster: Cluster, write: int) -> None:
+    await cluster.once()
+    assert len(cluster.objects()) == 3
+    cluster.kube.remove("WorldModule", "town")
+    cluster.kube.kill_at, cluster.kube.kill_before = len(cluster.kube.writes) + write, False
+    await cluster.settle()
+    assert (cluster.kube.kill_at, cluster.objects()) == (None, [])
+
+
+async def test_a_world_without_modules_is_not_searched_for_builds(cluster: Cluster) -> None:
+    kinds, find = [], cluster.kube.find
+
+    async def recording(kind: str, *arguments: Any, **options: Any) -> Any:
+        kinds.append(kind)
+        return await find(kind, *arguments, **options)
+
+    cluster.kube.remove("WorldModule", "town")
+    cluster.kube.find = recording
+    await cluster.once()
+    assert kinds == ["WorldModule", "Secret"]
