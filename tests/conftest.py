@@ -34,6 +34,7 @@ RERUN_WITH_NATIVE = (
 # the tests are imported, because Typer and Rich read some of them at import time.
 for _name in (
     *("AGENTWORLD_DATA", "AGENTWORLD_DEBUG", "AGENTWORLD_GATEWAY", "AGENTWORLD_SHARE_AT"),
+    *("AGENTWORLD_CA_FILE", "AGENTWORLD_TOKEN", "AGENTWORLD_TOKEN_FILE"),
     *("COLUMNS", "FORCE_COLOR", "GITHUB_ACTIONS", "PY_COLORS", "PYTHONUNBUFFERED"),
     "KUBERNETES_SERVICE_HOST",  # In a pod, the operator would connect to the real API server instead of a test server.
 ):

@@ -24,7 +24,16 @@ from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
 
 
-def read_state(place: str, *, height: int | None, genesis_hash: str | None, bucket: bool, region: str) -> FirstState:
+def read_state(
+    place: str,
+    *,
+    height: int | None,
+    genesis_hash: str | None,
+    bucket: bool,
+    region: str,
+    token: str | None = None,
+    ca_file: Path | str | None = None,
+) -> FirstState:
     """Return the verified state after ``height``, or after the newest block if it is None.
 
     ``place`` is a node's address, an archive, a data directory or a bucket URL. The other arguments are as for
@@ -43,7 +52,8 @@ def read_state(place: str, *, height: int | None, genesis_hash: str | None, buck
     if not is_archive and not is_address(place):
         remedy = "pass a node's address, a data directory or an archive"
         raise NotFound("no such file or directory", field="source", value=place, remedy=remedy)
-    coroutine = _read_from_source(Path(place) if is_archive else place, height, genesis_hash)
+    location = Path(place) if is_archive else GatewayClient(place, token=token, ca_file=ca_file)
+    coroutine = _read_from_source(location, height, genesis_hash)
     if not _has_event_loop():
         return asyncio.run(coroutine)
     with ThreadPoolExecutor(1) as thread:  # asyncio.run needs its own thread if a loop is running, as in a notebook
@@ -57,14 +67,14 @@ def _has_event_loop() -> bool:
         return False
 
 
-async def _read_from_source(location: Path | str, height: int | None, genesis_hash: str | None) -> FirstState:
-    """Read and verify the state from an archive (a Path) or from a node's address (a string)."""
+async def _read_from_source(location: Path | GatewayClient, height: int | None, genesis_hash: str | None) -> FirstState:
+    """Read and verify the state from an archive or from a node."""
     async with AsyncExitStack() as stack:
         source: WorldSource
         if isinstance(location, Path):
             source = stack.enter_context(ArchiveSource(location))
         else:
-            source = await stack.enter_async_context(GatewayClient(location))
+            source = await stack.enter_async_context(location)
         return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
 
 

@@ -16,8 +16,9 @@ from typing import Any, overload
 from agentworld_client import keys
 from agentworld_client._moved import keep_old_names
 from agentworld_client.agent_keys import SEED_VARIABLE, kept
-from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
 from agentworld_client.events import Event, EventFilter
+from agentworld_client.exactly_once import latest_version, may_be_committed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
@@ -191,11 +192,25 @@ _Key = Ed25519Signer | Path | str | None
 
 @overload
 def connect(
-    gateway: str | None = None, *, key: _Key = None, agent: str, patience: float = 300.0
+    gateway: str | None = None,
+    *,
+    key: _Key = None,
+    agent: str,
+    patience: float = 300.0,
+    token: str | None = None,
+    token_file: Path | str | None = None,
+    ca_file: Path | str | None = None,
 ) -> AbstractAsyncContextManager[ConnectedAgent]: ...
 @overload
 def connect(
-    gateway: str | None = None, *, key: _Key = None, agents: Iterable[str], patience: float = 300.0
+    gateway: str | None = None,
+    *,
+    key: _Key = None,
+    agents: Iterable[str],
+    patience: float = 300.0,
+    token: str | None = None,
+    token_file: Path | str | None = None,
+    ca_file: Path | str | None = None,
 ) -> AbstractAsyncContextManager[list[ConnectedAgent]]: ...
 @asynccontextmanager
 async def connect(
@@ -205,6 +220,9 @@ async def connect(
     agent: str | None = None,
     agents: Iterable[str] | None = None,
     patience: float = 300.0,
+    token: str | None = None,
+    token_file: Path | str | None = None,
+    ca_file: Path | str | None = None,
 ) -> AsyncIterator[Any]:
     """Connect to a world, and yield a ``ConnectedAgent`` for the id ``agent``. Use it with ``async with``.
 
@@ -216,13 +234,19 @@ async def connect(
     generated for each agent and stored for the next run. If the environment variable AGENTWORLD_KEY_SEED_FILE names a
     file, each agent's key is derived from the seed in that file instead.
 
+    ``token`` or ``token_file`` gives the bearer token for a world with access control, and ``ca_file`` the CA of its
+    certificate. They default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE.
+
     If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
     restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.
     """
     url = gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
     # Each agent may have an event stream and a submission open at the same time. Stay below the common limit of 1,024
     # open files.
-    async with GatewayClient(url, connections=100 if agents is None else 900) as client:
+    connections = 100 if agents is None else 900
+    async with GatewayClient(
+        url, connections=connections, token=token, token_file=token_file, ca_file=ca_file
+    ) as client:
         connected_agents = await connected(client, _create_agent, key=key, agent=agent, agents=agents)
         client.patience = patience
         yield connected_agents
@@ -256,7 +280,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
     """Submit an action until it is committed, and return the gateway's JSON receipt.
 
     Raises ActionNotTaken if the action is refused, and OutcomeUnknown if the outcome is still unknown after the
-    client's ``patience``.
+    client's ``patience``. Raises GatewayError with the status 401 or 403 only if the action was not delivered.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + client.patience
@@ -264,7 +288,9 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         try:
             (result,) = await submit_all(client, [action], wait=True)
         except (GatewayError, GatewayUnreachable) as error:
-            if not error.retryable:
+            # A token can be revoked after an earlier attempt has delivered the action, so a denial is not a refusal.
+            is_undecided = is_denied(error) and may_be_committed(latest_version(action))
+            if not error.retryable and not is_undecided:
                 raise
             raise OutcomeUnknown(str(error), action=action) from error
         refused = result.get("error") or None

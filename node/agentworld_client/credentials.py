@@ -37,7 +37,7 @@ def register_credentials(url: str, credentials: Credentials) -> None:
 
 
 def find_credentials(url: str) -> Credentials:
-    """Return the credentials for a client of ``url`` that was not given any."""
+    """Return the credentials that are registered for ``url``, or empty ones."""
     return _credentials_by_url.get(url, Credentials())
 
 

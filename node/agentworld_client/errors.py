@@ -12,9 +12,10 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from agentworld_client.credentials import NodeIdentityMismatch
 from agentworld_client.startup import Startup
 from agentworld_client.util.redaction import without_credentials
-from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TlsRequired, Unauthenticated
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
 
@@ -145,10 +146,15 @@ class VerificationFailed(AgentWorldError):
 # Validation of addresses, and errors for requests that get no response or an unexpected one.
 
 _HTTP_UNAUTHORIZED = 401
+_HTTP_FORBIDDEN = 403
 _HTTP_TOO_LARGE = 413
 _HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
-_NO_TLS_REMEDY = "a gateway itself serves plain HTTP, so try http:// instead of https://"
+_NOT_TLS = "not_tls"
+_NOT_TLS_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG", "UNKNOWN_PROTOCOL")
+"""The names that the versions of OpenSSL have for a response that is not TLS."""
+_NOT_YET_VALID, _EXPIRED, _WRONG_HOST_NAME, _WRONG_IP_ADDRESS = 9, 10, 62, 64  # OpenSSL's X509_V_ERR codes
+_CHECK_ADDRESS_REMEDY = "check the URL, or try another node"
 _WRONG_ADDRESS_REMEDY = "use the URL of a gateway; `agentworld list` shows the URLs of local worlds"
 
 
@@ -166,6 +172,13 @@ def is_address(text: str) -> bool:
 
 
 def _checked_address(url: str, text: str) -> str:
+    if "#token=" in url:
+        raise InvalidField(
+            "is a link to the web UI, which contains a token",
+            field="gateway",
+            value=without_credentials(text),
+            remedy="use only the part before #, and put the token into AGENTWORLD_TOKEN",
+        )
     if "//" not in url and ":" in url:
         url = f"http://{url}"  # a bare HOST:PORT
     try:
@@ -206,7 +219,14 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
     if status == _HTTP_UNAUTHORIZED:
         document |= {
             "message": f"HTTP {status} from {redacted_url}, which requires authentication",
-            "remedy": "check the URL and your credentials; for basic authentication, use https://USER:PASSWORD@HOST",
+            "remedy": "check the URL and your credentials; for a bearer token, set AGENTWORLD_TOKEN, and for basic"
+            " authentication, use https://USER:PASSWORD@HOST",
+        }
+    if status == _HTTP_FORBIDDEN:
+        document |= {
+            "message": f"HTTP {status} from {redacted_url}: a proxy or another server denied access",
+            "remedy": "check the URL, and that the proxy admits your address and your credentials (AGENTWORLD_TOKEN, or"
+            " USER:PASSWORD in the URL)",
         }
     if status == _HTTP_TOO_MANY_REQUESTS:
         document |= {"message": f"a proxy at {redacted_url} is rate limiting requests", "remedy": "try again later"}
@@ -232,6 +252,9 @@ def refusal(
     except (ValueError, KeyError, TypeError):
         return no_gateway(url, status, headers)
     error = GatewayError(document, status=status)
+    if error.code == TlsRequired.code:
+        error.message = f"{without_credentials(url)} serves only HTTPS"
+        error.remedy = "use https:// instead of http://, and for a private CA, set AGENTWORLD_CA_FILE"
     # A node that is loading its data has not processed the request. Callers must treat it like a node that is not
     # listening yet: otherwise a command would exit with "refused", and the operator would abandon a transfer of the
     # sequencer.
@@ -240,40 +263,99 @@ def refusal(
     return error
 
 
-def _tls_remedy(url: str, error: Exception) -> str:
-    if isinstance(error, aiohttp.ClientConnectorCertificateError | ssl.SSLCertVerificationError):
-        return (
-            "the server's certificate is not trusted; for a shared world use the whole link that you received, "
-            "and for a private CA set SSL_CERT_FILE"
+def is_denied(error: AgentWorldError) -> bool:
+    """Return whether a gateway or a proxy has denied a request because of the client's credentials."""
+    is_denying_status = isinstance(error, GatewayError) and error.status in (_HTTP_UNAUTHORIZED, _HTTP_FORBIDDEN)
+    return is_denying_status or error.code == Unauthenticated.code  # an event stream ends with this under status 200
+
+
+def is_wrong_scheme(error: AgentWorldError) -> bool:
+    """Return whether a request failed because it used http:// for a TLS port, or https:// for a plain one."""
+    return error.code == TlsRequired.code or error.reason == _NOT_TLS
+
+
+def _tls_failure(url: str, error: Exception) -> GatewayUnreachable:
+    """Build the error for a failed TLS handshake or a rejected certificate."""
+    failed = f"TLS connection to {url} failed"
+    if isinstance(error, NodeIdentityMismatch):
+        found = f"the node {error.got.decode()}" if error.got else "a server that is not a node's internal port"
+        return GatewayUnreachable(
+            f"{failed}: found {found}, which is not the expected node or lacks the world's internal key",
+            remedy="no token was sent; check the address, and if the internal key was replaced, wait for the node to"
+            " load it",
+            reason="node_identity_mismatch",
         )
+    if isinstance(error, aiohttp.ServerFingerprintMismatch):
+        if "/invite/" in url:
+            remedy = "the server's certificate does not match the share link; ask for a new link"
+        else:
+            remedy = (
+                "the server's certificate is not the one that the World reports; after a renewal, try again shortly"
+            )
+        return GatewayUnreachable(failed, remedy=remedy, reason="certificate_mismatch")
+    cause: BaseException = error
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        cause = error.certificate_error
+    elif isinstance(error, aiohttp.ClientConnectorSSLError):
+        cause = error.os_error
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        problem, remedy = _explain_certificate(url, cause)
+        return GatewayUnreachable(f"{failed}: the server's certificate {problem}", remedy=remedy, reason="certificate")
+    reason = getattr(cause, "reason", None) or ""
+    if reason in _NOT_TLS_REASONS:
+        remedy = "try http:// instead of https://, or set spec.gateway.tls in the World"
+        return GatewayUnreachable(f"{failed}: the port serves plain HTTP", remedy=remedy, reason=_NOT_TLS)
+    return GatewayUnreachable(
+        f"{failed}: {reason.lower().replace('_', ' ') or 'the handshake did not finish'}",
+        remedy="check the URL, and the World's condition CertificateValid",
+    )
+
+
+def _explain_certificate(url: str, error: ssl.SSLCertVerificationError) -> tuple[str, str]:
+    """Return the problem with a certificate that failed verification, and its remedy."""
+    code = getattr(error, "verify_code", 0)
+    if code in (_WRONG_HOST_NAME, _WRONG_IP_ADDRESS):
+        remedy = "use a host name that the certificate lists, or add this name to the certificate"
+        return f"is not valid for the host name {urlsplit(url).hostname}", remedy
+    if code == _EXPIRED:
+        return "has expired", "renew the certificate or the CA that signed it, or correct this machine's clock"
+    if code == _NOT_YET_VALID:
+        return "is not valid yet", "correct the clock of this machine or of the certificate's issuer"
+    remedy = "for a private CA, set AGENTWORLD_CA_FILE to the file with the CA's certificate"
     if "/invite/" in url:
-        return "the server's certificate does not match the share link; ask for a new link"
-    return _NO_TLS_REMEDY
+        remedy = f"for a shared world use the whole link that you received, and {remedy}"
+    return "is not trusted", remedy
+
+
+def _connection_failure(url: str, error: OSError) -> GatewayUnreachable:
+    """Build the error for a connection that could not be established."""
+    if isinstance(error, ConnectionRefusedError):
+        remedy = "start the world with `agentworld up`, or use the URL of a running gateway"
+        if urlsplit(url).hostname not in ("127.0.0.1", "localhost", "::1"):
+            remedy = "check that a gateway is ready at this URL (on Kubernetes: kubectl get aw), or try another gateway"
+        return GatewayUnreachable(f"cannot connect to {url}: connection refused", remedy=remedy)
+    if isinstance(error, ConnectionResetError) and url.startswith("https:"):
+        # A gateway without a usable certificate closes every connection.
+        return GatewayUnreachable(
+            f"TLS connection to {url} failed: the server closed the connection",
+            remedy="check that the node is running, and the World's condition CertificateValid",
+        )
+    return GatewayUnreachable(f"cannot connect to {url}: {error.strerror or error}", remedy=_CHECK_ADDRESS_REMEDY)
 
 
 def unreachable(url: str, error: Exception) -> GatewayUnreachable:
     """Translate a connection error or a timeout into GatewayUnreachable, with the likely cause and a remedy."""
     url = without_credentials(url)
-    check_address = "check the URL, or try another node"
     if isinstance(error, TimeoutError):
         # The kernel still accepts connections for a suspended process, so that also looks like a timeout.
         remedy = "the node may be suspended, overloaded or unreachable; try another node"
         return GatewayUnreachable(f"request to {url} timed out", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return GatewayUnreachable(f"cannot connect to {url}: host not found", remedy=check_address)
+        return GatewayUnreachable(f"cannot connect to {url}: host not found", remedy=_CHECK_ADDRESS_REMEDY)
     if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | aiohttp.ServerFingerprintMismatch):
-        return GatewayUnreachable(f"TLS connection to {url} failed", remedy=_tls_remedy(url, error))
+        return _tls_failure(url, error)
     if isinstance(error, aiohttp.ClientConnectorError):
-        if isinstance(error.os_error, ConnectionRefusedError):
-            remedy = "start the world with `agentworld up`, or use the URL of a running gateway"
-            if urlsplit(url).hostname not in ("127.0.0.1", "localhost", "::1"):
-                remedy = (
-                    "check that a gateway is ready at this URL (on Kubernetes: kubectl get aw), or try another gateway"
-                )
-            return GatewayUnreachable(f"cannot connect to {url}: connection refused", remedy=remedy)
-        return GatewayUnreachable(
-            f"cannot connect to {url}: {error.os_error.strerror or error.os_error}", remedy=check_address
-        )
+        return _connection_failure(url, error.os_error)
     if isinstance(error, aiohttp.ServerDisconnectedError | aiohttp.ClientOSError | aiohttp.ClientPayloadError):
         return GatewayUnreachable(
             f"no response from {url}: the connection was closed", remedy="check that the node is running"
@@ -284,4 +366,6 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
         )
     # The text of InvalidURL is the whole URL, which may contain a secret.
     reason = "invalid URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
-    return GatewayUnreachable(f"request to {url} failed: {reason or type(error).__name__}", remedy=check_address)
+    return GatewayUnreachable(
+        f"request to {url} failed: {reason or type(error).__name__}", remedy=_CHECK_ADDRESS_REMEDY
+    )

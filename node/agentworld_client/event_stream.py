@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import aclosing
 from typing import Any
 from urllib.parse import quote
@@ -24,10 +24,10 @@ from agentworld_client.errors import (
     without_credentials,
 )
 from agentworld_client.events import EVERYTHING, EventFilter
-from agentworld_client.transport import MAX_BACKOFF_SECONDS, MIN_BACKOFF_SECONDS, HttpTransport, log, read_body
+from agentworld_client.transport import MAX_BACKOFF_SECONDS, MIN_BACKOFF_SECONDS, HttpTransport, SchemeSearch, log
 from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
-from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
+from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthenticated, WrongWorld
 from agentworld_core.messages import Genesis
 
 RESTART_SECONDS = 300.0
@@ -58,6 +58,7 @@ class EventStreams:
         timeout = self._transport.patience
         backoff = Backoff(initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         failed_urls: set[str] = set()
+        search = SchemeSearch(self._transport)
         while to is None or first <= to:
             url = self._transport.url  # a concurrent request may fail over in the meantime
             try:
@@ -68,24 +69,41 @@ class EventStreams:
                         is_new = cursor.advance(url, document)
                         timeout = reconnect_timeout
                         backoff.reset()
+                        search.reset()
                         if isinstance(document, dict) and is_new:
                             if (block := wanted.block(document)) is not None:
                                 yield block
                             if document["height"] == to:
                                 return
-            except (GatewayError, NotAvailable, WrongWorld) as error:
+            except (GatewayError, NotAvailable, WrongWorld) as failure:
+                if search.skip(url, failure):
+                    cursor.mark_lost()  # the next address may serve another world
+                    continue
+                failed_urls.update(self._urls_ruled_out(url, failure, search))
+                is_hopeless = url in failed_urls and (failed_urls | search.skipped).issuperset(self._transport.urls)
+                error = search.explain(failure)
                 disconnected_seconds = cursor.record_error(url, error)
                 backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
-                if not error.retryable:
-                    failed_urls.add(url)
-                if failed_urls.issuperset(self._transport.urls) or disconnected_seconds + backoff.delay > timeout:
-                    raise
+                if is_hopeless or disconnected_seconds + backoff.delay > timeout:
+                    raise error from error.__cause__
             await asyncio.sleep(backoff.delay)
             backoff.increase()
-            if self._transport.url == url:
-                self._transport.fail_over()
-            while self._transport.url in failed_urls:
-                self._transport.fail_over()
+            self._fail_over(url, failed_urls)
+
+    def _urls_ruled_out(self, url: str, error: AgentWorldError, search: SchemeSearch) -> tuple[str, ...]:
+        """Return the addresses that are not worth another attempt after ``url`` has failed with ``error``."""
+        if isinstance(error, GatewayError) and error.code == Unauthenticated.code:
+            # If an open stream ends with this error, the token file may already hold the next token, so we connect once
+            # more. A rejected connection is final, because all gateways of a world accept the same tokens.
+            return () if error.status == 200 else self._transport.urls
+        return () if search.is_retryable(error) else (url,)
+
+    def _fail_over(self, url: str, failed_urls: Collection[str]) -> None:
+        """Switch from ``url`` to the next address that has not failed permanently."""
+        if self._transport.url == url:
+            self._transport.fail_over()
+        while self._transport.url in failed_urls:
+            self._transport.fail_over()
 
     def _reconnect_timeout(self, patience: float | None) -> float:
         """Return for how many seconds a stream tries to reconnect.
@@ -116,9 +134,6 @@ class EventStreams:
         query = ("" if to is None else f"&to={to}") + filter_query(wanted)
         try:
             async with self._transport.open_stream(url, f"/v1/events?from={height}{query}") as response:
-                if response.status != 200:
-                    body = await read_body(response, self._transport.max_answer_bytes)
-                    raise refusal(url, body, response.status, response.headers)
                 async for document in _parse_events(url, response, self._transport.max_answer_bytes):
                     yield document
         except GatewayError as error:
@@ -239,12 +254,16 @@ class _Cursor:
         self._next_height, self._last_hash = document["height"] + 1, str(document.get("block_hash", ""))
         return True
 
-    def record_error(self, url: str, error: AgentWorldError) -> float:
-        """Record and log a connection error, and return how many seconds the reader has been disconnected."""
+    def mark_lost(self) -> float:
+        """Record that the reader is disconnected, and return for how many seconds it has been."""
         now = asyncio.get_running_loop().time()
         if self.lost_at is None:
             self.lost_at = now
+        return now - self.lost_at
+
+    def record_error(self, url: str, error: AgentWorldError) -> float:
+        """Record and log a connection error, and return how many seconds the reader has been disconnected."""
         if (url, error.code) not in self._logged_errors:
             self._logged_errors.add((url, error.code))
             log.warning("failed to stream events from height %d: %s", self._next_height, error)
-        return now - self.lost_at
+        return self.mark_lost()

@@ -3,6 +3,9 @@
 A request that fails with a retryable error is repeated with exponential backoff and jitter. If the client has several
 gateway addresses, each retry goes to the next one. Every request can be repeated safely: reads have no effect, and
 submissions are idempotent by action id.
+
+A client may list a gateway both with http:// and with https://, so that it keeps working while TLS is turned on or off.
+An address with the wrong scheme is then skipped without a delay.
 """
 
 from __future__ import annotations
@@ -16,23 +19,27 @@ import math
 import random
 import re
 import ssl
-from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
 
 import aiohttp
 
-from agentworld_client.credentials import Credentials, find_credentials
+from agentworld_client.credential_lookup import CredentialLookup, has_password
+from agentworld_client.credentials import Credentials
 from agentworld_client.errors import (
     GatewayError,
     GatewayUnreachable,
     checked_addresses,
+    is_wrong_scheme,
     no_gateway,
     nonsense,
     refusal,
     unreachable,
+    without_credentials,
 )
 from agentworld_core.backoff import backoff_delay
-from agentworld_core.errors import Paused
+from agentworld_core.errors import AgentWorldError, Paused, TlsRequired, Unauthenticated
 
 # Programs configure this logger by the name of the public module.
 log = logging.getLogger("agentworld_client.gateway")
@@ -47,6 +54,7 @@ _WARN_AT_BACKOFF_SECONDS = 0.5
 """The user is warned of an unreachable gateway once the backoff has grown to this many seconds."""
 # The warning that the world is paused is repeated only after this many seconds without a "paused" response.
 _PAUSE_WARNING_GAP_SECONDS = 60.0
+_STREAM_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60)
 
 
 class HttpTransport:
@@ -63,6 +71,9 @@ class HttpTransport:
         follow_redirects: bool,
         connections: int,
         credentials: Credentials | None,
+        token: str | None,
+        token_file: Path | str | None,
+        ca_file: Path | str | None,
     ):
         self.url, *self._other_urls = checked_addresses(url)
         self.patience = patience
@@ -72,7 +83,9 @@ class HttpTransport:
         self.max_answer_bytes = max_answer_bytes
         self._follow_redirects = follow_redirects
         self._connections = connections
-        self._credentials = credentials
+        self._credentials = CredentialLookup(
+            self.urls, credentials=credentials, token=token, token_file=token_file, ca_file=ca_file
+        )
         self._jitter = random.Random()  # noqa: S311 - jitter for retries, not cryptography
         self.retries = 0  # counts repeated requests; the failed attempt may have reached the gateway
         self._paused_at = -math.inf  # when a gateway last reported that the world is paused
@@ -109,10 +122,15 @@ class HttpTransport:
         """
         deadline = asyncio.get_running_loop().time() + self.patience
         failures = 0
+        search = SchemeSearch(self)
         while True:
+            url = self.url  # a concurrent request may fail over in the meantime
             try:
-                body = await self.request_once(self.url, method, path, data=data, headers=headers)
-            except (GatewayError, GatewayUnreachable) as error:
+                body = await self.request_once(url, method, path, data=data, headers=headers)
+            except (GatewayError, GatewayUnreachable) as failure:
+                if search.skip(url, failure):
+                    continue
+                error = search.explain(failure)
                 failures += 1
                 now = asyncio.get_running_loop().time()
                 if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
@@ -122,8 +140,9 @@ class HttpTransport:
                     failures = 1
                 delay = backoff_delay(failures, initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
                 wait_seconds = max(delay * self._jitter.uniform(0.5, 1.0), error.retry_after_ms / 1000)
-                if not error.retryable or now + wait_seconds > max(deadline, self._paused_at + self.patience):
-                    raise
+                is_too_late = now + wait_seconds > max(deadline, self._paused_at + self.patience)
+                if is_too_late or not search.is_retryable(error):
+                    raise error from error.__cause__
                 if (
                     isinstance(error, GatewayUnreachable)
                     and delay >= _WARN_AT_BACKOFF_SECONDS
@@ -136,7 +155,8 @@ class HttpTransport:
                 return body
             self.retries += 1
             await asyncio.sleep(wait_seconds)
-            self.fail_over()
+            if self.url == url:
+                self.fail_over()
 
     async def request_once(
         self, url: str, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
@@ -147,44 +167,124 @@ class HttpTransport:
         """
         if data is not None:
             headers = {**headers, "Content-Type": CBOR}
-        session, credentials = self._require_session(), self._credentials or find_credentials(url)
-        # A large body is streamed in chunks, so that writing it does not block the event loop.
-        stream = io.BytesIO(data) if data is not None and len(data) > _MAX_UNSTREAMED_BODY_BYTES else data
         try:
-            async with session.request(
-                method,
-                url + path,
-                data=stream,
-                headers=_with_token(headers, credentials),
-                timeout=self._timeout,
-                ssl=_ssl_option(url, credentials.tls),
-                allow_redirects=self._follow_redirects,
-            ) as response:
+            async with await self._send(url, method, path, data, headers, self._timeout) as response:
                 body = await read_body(response, self.max_answer_bytes)
                 if response.content_type == "text/html":
                     raise no_gateway(url, response.status, response.headers)
                 if response.status >= 300:
-                    raise refusal(url, body, response.status, response.headers)
+                    raise _refusal_of(url, response, body)
                 return body
         except (aiohttp.ClientError, TimeoutError) as error:
             raise unreachable(url, error) from error
 
-    def open_stream(self, url: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        """Start a GET request whose response may last indefinitely. It times out after a minute without data."""
-        credentials = self._credentials or find_credentials(url)
+    @asynccontextmanager
+    async def open_stream(self, url: str, path: str) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Start a GET request whose response may last indefinitely. It times out after a minute without data.
+
+        Raises GatewayError for an error response.
+        """
         headers = {"Accept-Encoding": "identity"}  # agents are many and nearby: not worth compressing
-        return self._require_session().get(
-            url + path,
-            headers=_with_token(headers, credentials),
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60),
-            ssl=_ssl_option(url, credentials.tls),
-            allow_redirects=self._follow_redirects,
-        )
+        async with await self._send(url, "GET", path, None, headers, _STREAM_TIMEOUT) as response:
+            if response.status != 200:
+                raise _refusal_of(url, response, await read_body(response, self.max_answer_bytes))
+            if response.content_type == "text/html":  # such as the login page of a proxy
+                raise no_gateway(url, response.status, response.headers)
+            yield response
+
+    async def _send(
+        self,
+        url: str,
+        method: str,
+        path: str,
+        data: bytes | None,
+        headers: Mapping[str, str],
+        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp applies it
+    ) -> aiohttp.ClientResponse:
+        """Send a request and return the unread response. After a 401, repeat it if the token file offers another token.
+
+        aiohttp drops the token if a redirect leads to another origin.
+        """
+        session, candidates = self._require_session(), self._credentials.candidates(url)
+        credentials = next(candidates)
+        while True:
+            # A large body is streamed in chunks, so that writing it does not block the event loop.
+            stream = io.BytesIO(data) if data is not None and len(data) > _MAX_UNSTREAMED_BODY_BYTES else data
+            response = await session.request(
+                method,
+                url + path,
+                data=stream,
+                headers=_with_token(headers, credentials),
+                timeout=timeout,
+                ssl=_ssl_option(url, credentials.tls),
+                allow_redirects=self._follow_redirects,
+            )
+            if response.status != Unauthenticated.http_status or (other := next(candidates, None)) is None:
+                return response
+            response.release()
+            credentials = other
 
     def _require_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             raise RuntimeError("use GatewayClient as an async context manager")
         return self._session
+
+
+class SchemeSearch:
+    """Skips the addresses with the wrong scheme during the attempts of one request or event stream."""
+
+    def __init__(self, transport: HttpTransport):
+        self._transport = transport
+        self.skipped: set[str] = set()
+        """The addresses that had the wrong scheme since the last delay."""
+        self._other_error: AgentWorldError | None = None
+
+    def reset(self) -> None:
+        """Forget the failures so far, because a connection has succeeded."""
+        self.skipped.clear()
+        self._other_error = None
+
+    def skip(self, url: str, error: AgentWorldError) -> bool:
+        """If ``error`` means that ``url`` has the wrong scheme, switch to an untried address and return True."""
+        if not is_wrong_scheme(error):
+            return False
+        self.skipped.add(url)
+        if self.skipped.issuperset(self._transport.urls):
+            return False
+        while self._transport.url in self.skipped:
+            self._transport.fail_over()
+        return True
+
+    def explain(self, error: AgentWorldError) -> AgentWorldError:
+        """Start a new round, and return the error to report for the last one.
+
+        A wrong scheme is expected in a list with both schemes. The failure of another address, such as an untrusted
+        certificate, says more.
+        """
+        self.skipped.clear()
+        if not is_wrong_scheme(error):
+            self._other_error = error
+        return self._other_error or error
+
+    def is_retryable(self, error: AgentWorldError) -> bool:
+        """Return whether to retry. While TLS is turned on or off, the gateways behind one address may differ."""
+        has_tls_address = any(url.lower().startswith("https:") for url in self._transport.urls)
+        return error.retryable or (error.code == TlsRequired.code and has_tls_address)
+
+
+def _refusal_of(url: str, response: aiohttp.ClientResponse, body: bytes) -> GatewayError | GatewayUnreachable:
+    """Build the error for an error response, and explain it if the client has withheld a token."""
+    error = refusal(url, body, response.status, response.headers)
+    if error.reason != "missing_token":
+        return error
+    if response.history and response.url.origin() != response.history[0].url.origin():
+        error.remedy = (
+            f"{without_credentials(url)} redirects to {response.url.origin()}, and a token does not follow a redirect;"
+            " if you trust that address, use it as the gateway, and set AGENTWORLD_TOKEN"
+        )
+    elif has_password(url):
+        error.remedy = "remove USER:PASSWORD from the URL, because it takes the token's place, and set AGENTWORLD_TOKEN"
+    return error
 
 
 def _with_token(headers: Mapping[str, str], credentials: Credentials) -> Mapping[str, str]:

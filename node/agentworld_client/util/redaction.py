@@ -10,7 +10,8 @@ import re
 
 
 def without_credentials(url: str) -> str:
-    """Remove passwords and the secrets of invitation links from a URL, or from several separated by commas."""
+    """Remove passwords and the secrets of invitation and web UI links from a URL, or from a list of URLs."""
+    url = re.sub("#token=.*", "#token=…", url)
     return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", url))
 
 

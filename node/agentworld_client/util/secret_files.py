@@ -31,3 +31,9 @@ def parse_secret(data: bytes) -> str | None:
     """Return a secret without a byte order mark and surrounding whitespace, or None if it is malformed."""
     secret = data.removeprefix(codecs.BOM_UTF8).strip()
     return secret.decode() if _SECRET.fullmatch(secret) else None
+
+
+def parse_token(data: bytes) -> str | None:
+    """Return a gateway token like ``parse_secret``. A token that another system has issued may be shorter."""
+    token = data.removeprefix(codecs.BOM_UTF8).strip()
+    return token.decode() if re.fullmatch(rb"[!-~]{16,1024}", token) else None
