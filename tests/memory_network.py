@@ -13,14 +13,18 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 from agentworld_core.errors import AgentWorldError, Busy, TimedOut, TooLarge
+from agentworld_core.peer_admission import PeerAdmission
+from agentworld_node.network.gate import Gate
 from agentworld_node.network.handlers import Counters, Inbox, Reply, Server
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
     Peer,
+    PeerRefused,
     PeerUnavailable,
     RequestHandler,
     ValueValidator,
+    refused_by_peers_error,
 )
 
 
@@ -68,17 +72,25 @@ class MemoryHub:
         other = self._networks.get(peer_id)
         return other if other is not None and self.linked(network, other) else None
 
+    def refusing(self, network: MemoryNetwork) -> list[MemoryNetwork]:
+        """Return the running networks that the given one dials, and that do not admit it."""
+        return [
+            other for other in self._networks.values() if network.lists(other.peer_id) and not other.admits(network)
+        ]
+
     def runs(self, network: MemoryNetwork) -> bool:
         """Return whether the network has started and not yet stopped."""
         return self._networks.get(network.peer_id) is network
 
     def linked(self, one: MemoryNetwork, other: MemoryNetwork) -> bool:
-        """Return whether both networks run, one dials the other, and no partition or ban separates them."""
+        """Return whether both networks run, one dials the other, and no partition, ban or refusal separates them."""
         if one is other or not (self.runs(one) and self.runs(other)):
             return False
         if self._groups and not any({one.peer_id, other.peer_id} <= group for group in self._groups):
             return False
         if other.peer_id in one.banned or one.peer_id in other.banned:
+            return False
+        if not (one.admits(other) and other.admits(one)):
             return False
         return one.lists(other.peer_id) or other.lists(one.peer_id)
 
@@ -136,6 +148,7 @@ class MemoryNetwork:
         self._hub = hub
         self._limits = limits
         self._counters = Counters()
+        self.gate = Gate(peer_id, self._counters)
         self._inbox = Inbox(limits=limits, counters=self._counters)
         self._server = Server(limits=limits, counters=self._counters)
         self._peers: frozenset[str] = frozenset()
@@ -206,6 +219,14 @@ class MemoryNetwork:
         self.banned = frozenset(banned)
         self.drop_unreachable()
 
+    def restrict(self, admission: PeerAdmission) -> None:
+        if admission != self.gate.admission:
+            self.gate.update(admission)
+            self.drop_unreachable()
+
+    def refusals(self) -> tuple[PeerRefused, ...]:
+        return tuple(refused_by_peers_error(self.peer_id, peer_id=other.peer_id) for other in self._hub.refusing(self))
+
     def connected(self) -> tuple[str, ...]:
         return tuple(sorted(peer.peer_id for peer in self._hub.peers_of(self)))
 
@@ -223,6 +244,10 @@ class MemoryNetwork:
             visited |= {peer.peer_id: peer for peer in new}
             frontier += new
         return list(visited.values())
+
+    def admits(self, other: MemoryNetwork) -> bool:
+        """Return whether this network's admission rule accepts another network."""
+        return self.gate.admission.admits(other.peer_id, other.gate.proofs)
 
     def lists(self, peer_id: str) -> bool:
         """Return whether this network dials the peer."""

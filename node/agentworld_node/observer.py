@@ -11,8 +11,8 @@ import dataclasses
 import json
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -42,7 +42,15 @@ from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_po
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.data_dir import wrong_genesis_error
-from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, parse_peer
+from agentworld_node.network.interface import (
+    Network,
+    Peer,
+    PeerRefused,
+    ProtocolUnavailable,
+    RequestFailed,
+    check_not_refused,
+    parse_peer,
+)
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
 from agentworld_node.sync.blobs import BlobExchange
@@ -57,6 +65,7 @@ GENESIS_TIMEOUT_SECONDS = 20.0
 STALL_SECONDS = 30.0
 """After this long without progress, the observer looks for the cause. Every node announces its head every 2 s."""
 POLL_SECONDS = 0.05
+REFUSED_POLL_SECONDS = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,7 +116,7 @@ class Origin:
         """Fetch the genesis from a peer, and verify it against the hash.
 
         If no peer provides it in time, raises an error that names the likely cause, such as a wrong world, hash or
-        address.
+        address, or a closed peer network.
         """
         content = BlobExchange(world_id=self.world_id, requester=PeerRequester(network))
         loop = asyncio.get_running_loop()
@@ -120,7 +129,9 @@ class Origin:
                 # A peer that has not connected yet may have the genesis, even if the connected peers do not.
                 all_asked = not error.retryable and len(network.connected()) >= len(self.peers)
                 if all_asked or loop.time() > deadline:
+                    check_not_refused(network)
                     raise self._explain_failure(error) from error
+            check_not_refused(network, at_least=len(self.peers))
             await asyncio.sleep(POLL_SECONDS)
 
     def _explain_failure(self, error: AgentWorldError) -> AgentWorldError:
@@ -175,22 +186,28 @@ class Observer:
 
         In a world without blocks, it returns as soon as a peer has answered. Raises HeadConflict if two blocks are
         certified at the same height, NotFound if the observer must replay a block that no peer has, and the errors of
-        ``Origin.fetch_genesis`` if the peers are unresponsive.
+        ``Origin.fetch_genesis`` if the peers are unresponsive or refuse the observer.
         """
         return await self._wait_for_head_above(-1)
 
     async def follow(self) -> AsyncIterator[SyncReport]:
-        """Yield a report whenever the head advances. Unreachable peers are waited for; other errors are raised."""
-        height = -1
+        """Yield a report whenever the head advances. Wait for unreachable or refusing peers; raise other errors."""
+        height, is_refusal_logged = -1, False
         while True:
             try:
                 report = await self._wait_for_head_above(height)
+            except PeerRefused as error:
+                if not is_refusal_logged:
+                    log.warning("%s", error)
+                is_refusal_logged = True
+                await asyncio.sleep(REFUSED_POLL_SECONDS)
+                continue
             except NotAvailable as error:
                 if self._running.done():
                     raise
                 log.warning("%s", error)
                 continue
-            height = report.head["height"]
+            height, is_refusal_logged = report.head["height"], False
             yield report
 
     async def _wait_for_head_above(self, height: int) -> SyncReport:
@@ -204,6 +221,7 @@ class Observer:
                 raise NotAvailable("the observer has been stopped")
             if sync.conflict is not None:
                 raise sync.conflict
+            check_not_refused(self.node.network, at_least=len(self._origin.peers))
             progress = sync.heads["drained"], ledger.height
             is_caught_up = sync.has_peer_contact and ledger.height >= sync.network_height
             has_new_head = progress[0] > self._reported["drained"] or ledger.height == 0
@@ -252,19 +270,31 @@ async def observe(
     http_port: int = 0,
     replay: bool = False,
     network: Network | None = None,
+    identity_file: Path | None = None,
 ) -> AsyncIterator[Observer]:
     """Run an observer of a world for the duration of the context.
 
     Its data and network identity are stored in the directory ``folder``, and a later run resumes from there. Without
     one, a temporary directory is used. With ``replay``, the observer executes and keeps all blocks. Otherwise it starts
     at the latest snapshot and keeps only recent blocks.
+
+    ``identity_file`` is a key file to use as the network identity instead. A world with a closed peer network must list
+    the peer id of that key.
     """
     peers = origin.parse_peers()
     async with AsyncExitStack() as stack:
+        if folder is None and identity_file is None:
+            stack.enter_context(_explain_temporary_identity())
         folder = folder or Path(stack.enter_context(TemporaryDirectory(prefix="agentworld-observer-")))
         genesis = _load_local_genesis(folder, origin)
         config = prepare_observer_dir(
-            folder, origin.world_id, peers, http_host=http_host, http_port=http_port, replay=replay
+            folder,
+            origin.world_id,
+            peers,
+            http_host=http_host,
+            http_port=http_port,
+            replay=replay,
+            identity_file=identity_file,
         )
         identity = NetworkConfig(seed=keys.load(config.identity_file).seed)
         network = network or TlsNetwork(identity, libp2p=lambda: _may_need_libp2p(genesis))
@@ -292,6 +322,19 @@ async def observe(
         finally:
             node.stop()
             await asyncio.wait([running])
+
+
+@contextmanager
+def _explain_temporary_identity() -> Iterator[None]:
+    """Replace the remedy of a refusal, because listing a peer id that changes with every run would not help."""
+    remedy = (
+        "run `agentworld keys generate observer.pem -o json`, have its peer_id added to spec.network.allowedPeers of"
+        " their World, and add --identity-file observer.pem. Without it, the observer has a new peer id in each run"
+    )
+    try:
+        yield
+    except PeerRefused as error:
+        raise PeerRefused(error.message, remedy=remedy) from error
 
 
 def _may_need_libp2p(genesis: Genesis | None) -> bool:
@@ -325,15 +368,24 @@ def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:
 
 
 def prepare_observer_dir(
-    folder: Path, world_id: str, nodes: Sequence[Peer], *, http_host: str, http_port: int, replay: bool
+    folder: Path,
+    world_id: str,
+    nodes: Sequence[Peer],
+    *,
+    http_host: str,
+    http_port: int,
+    replay: bool,
+    identity_file: Path | None = None,
 ) -> NodeConfig:
     """Write the peers file and, if it is missing, an identity key into ``folder``; return the observer's configuration.
 
-    The caller must still write the genesis file.
+    No key is written if ``identity_file`` names another one. The caller must still write the genesis file.
     """
-    identity_file, peers_file = folder / "identity.pem", folder / PEERS_FILE
-    if not identity_file.exists():
-        keys.save(keys.generate(), identity_file)
+    peers_file = folder / PEERS_FILE
+    if identity_file is None:
+        identity_file = folder / "identity.pem"
+        if not identity_file.exists():
+            keys.save(keys.generate(), identity_file)
     entries = [dataclasses.asdict(peer) for peer in nodes]
     _write(peers_file, json.dumps(entries).encode())
     return NodeConfig(
@@ -351,6 +403,7 @@ def prepare_observer_dir(
 
 def _write(path: Path, data: bytes) -> None:
     try:
+        path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, data)
     except OSError as error:
         raise system_refused(error, "the observer cannot write its data", path=path) from error

@@ -113,7 +113,7 @@ async def _run(
             node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
         except HistoryMissing as error:
             progress.report("fetching a snapshot from peers or the bucket")
-            await recover_snapshot(settings, error, sandbox=sandbox)
+            await recover_snapshot(settings, error, sandbox=sandbox, access_file=access)
             node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
         tune_garbage_collector()
         loop = asyncio.get_running_loop()

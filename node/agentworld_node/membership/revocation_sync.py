@@ -246,7 +246,8 @@ class RevocationComparer:
         """Set ``revocations_synced`` if this node is in sync with a quorum of the voting weight, or else clear it."""
         directory, others = self._latest_directory(), self._other_members()
         # This node itself counts as synced, and so does a member without a peer id, which cannot be asked.
-        missing = sum(member.weight for member in others if member.peer_id and member.peer_id not in self._synced_at)
+        counted = {"", *self._synced_at, *self._members_reached_indirectly()}
+        missing = sum(member.weight for member in others if member.peer_id not in counted)
         total = sum(member.weight for member in directory.members)
         if total - missing >= quorum_weight(directory):
             self.revocations_synced.set()
@@ -257,6 +258,16 @@ class RevocationComparer:
                     "of the members"
                 )
             self.revocations_synced.clear()
+
+    def _members_reached_indirectly(self) -> list[str]:
+        """Return the peer ids of the members that refuse this node, if it may rely on the other members instead.
+
+        Parties with a closed peer network refuse each other's gateways, so a gateway could never sync with a quorum.
+        It does not vote, and gets every revocation through the validators of its own party. A member never does so.
+        """
+        if not self._synced_at or find_member(self._latest_directory(), self.keyring.node_id) is not None:
+            return []
+        return [refusal.refusing_id for refusal in self.network.refusals()]
 
     def _start_sync(self, peer_id: str) -> None:
         if peer_id not in self._syncing:

@@ -16,7 +16,7 @@ from typing import Any
 from agentworld_core.backoff import Backoff
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.network.handlers import Counters
-from agentworld_node.network.interface import Peer, split_address
+from agentworld_node.network.interface import Peer, PeerRefused, split_address
 
 logger = logging.getLogger(__name__)
 
@@ -47,6 +47,7 @@ class _Target:
         self.peer = peer
         self.peer_id = peer.peer_id  # if any peer is accepted at the address, the one that answered last
         self.unresolved = ""  # the host name for which DNS was unavailable on the last attempt, if any
+        self.refusal: PeerRefused | None = None  # set if either side refused the other on the last attempt
         self.changed = asyncio.Event()
         self.task: asyncio.Task[None]
 
@@ -114,6 +115,11 @@ class Dialer:
         unreachable = [target for target in self._targets.values() if target.peer_id not in self._reachable()]
         return tuple(sorted({target.unresolved for target in unreachable if target.unresolved}))
 
+    def refusals(self) -> tuple[PeerRefused, ...]:
+        """Return the errors of the unreachable peers whose last dial was refused by either side."""
+        unreachable = [target for target in self._targets.values() if target.peer_id not in self._reachable()]
+        return tuple(target.refusal for target in unreachable if target.refusal is not None)
+
     async def _keep_connected(self, target: _Target) -> None:
         """Dial a peer whenever it is disconnected, until the task is canceled."""
         head_start = _HEAD_START_SECONDS if target.peer_id and self._own_id > target.peer_id else 0.0
@@ -130,6 +136,7 @@ class Dialer:
                     self._counters.add("dial_failures")
             connected_at = now()
             while target.peer_id in self._connected:
+                target.refusal = None
                 await target.wait(None)
             if now() - connected_at > _STABLE_SECONDS:
                 backoff.reset()
@@ -138,6 +145,7 @@ class Dialer:
 
     async def _try_addresses(self, target: _Target) -> bool:
         """Dial the peer's addresses in order until it is connected, and return whether it is."""
+        refusal = None
         for address in target.peer.addresses:
             host, port = split_address(address)
             host_name = "" if _is_ip_address(host) else host.removesuffix(".")
@@ -145,10 +153,13 @@ class Dialer:
                 try:
                     async with asyncio.timeout(_DIAL_TIMEOUT_SECONDS):
                         target.peer_id = await self._dial(ip, port, target.peer.peer_id, host_name)
+                except PeerRefused as error:
+                    refusal = target.refusal = error
                 except (AgentWorldError, OSError) as error:
                     logger.debug("failed to dial %s at %s: %r", target.peer_id, address, error)
                 if target.peer_id in self._connected:
                     return True
+        target.refusal = refusal
         return False
 
     async def _resolve(self, target: _Target, host: str) -> list[str]:

@@ -45,14 +45,16 @@ class Kind(enum.IntEnum):
     TOPICS = 8
     SIGNED = 9
     NEIGHBORS = 10
+    PROOFS = 11
+    REFUSED = 12
 
 
-_KINDS_WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Kind.SIGNED, Kind.NEIGHBORS)
+_KINDS_WITH_BODY = frozenset(Kind) - {Kind.CANCEL, Kind.PING, Kind.PONG, Kind.REFUSED}
 
 
 @dataclass(frozen=True)
 class Message:
-    """A complete message. ``number`` matches a response to its request; CANCEL, PING and PONG have no body."""
+    """A complete message. ``number`` matches a response to its request. Some kinds, such as PING, have no body."""
 
     kind: Kind
     number: int

@@ -332,6 +332,8 @@ COUNTERS = (
     "connections_opened",
     "connections_closed",
     "connections_aborted",  # closed by this node: malformed frames, unresponsive peer, or replaced by a newer one
+    "connections_refused",  # refused or closed by this node, because its closed peer network does not admit the peer
+    "dials_refused",  # dials that the peer refused, because its closed peer network does not admit this node
     "requests_sent",
     "requests_failed",  # the peer was unavailable or responded with an error
     "requests_timed_out",

@@ -30,6 +30,8 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 
 ALPN = "agentworld/1"
+ALPN_WITH_ADMISSION = "agentworld/2"
+"""Adds the frames PROOFS and REFUSED, on which a node that supports only ``ALPN`` would close the stream."""
 TLS_FIRST_BYTE = b"\x16"
 """The first byte of every TLS connection. A libp2p connection starts with a different one."""
 _LISTENER_DOMAIN = b"agentworld-tls-answers:"
@@ -149,7 +151,7 @@ def create_server_context() -> tuple[ssl.SSLContext, bytes]:
 def _base_context(side: int) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.set_alpn_protocols([ALPN])
+    context.set_alpn_protocols([ALPN_WITH_ADMISSION, ALPN])
     return context
 
 

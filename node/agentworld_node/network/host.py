@@ -37,6 +37,15 @@ class Host(Network, Protocol):
         local address means the same to all peers, so it is safe to dial.
         """
 
+    def admits(self, peer_id: str) -> bool:
+        """Return whether a peer is admitted, by its id or by the proofs on its TLS stream. Any thread may call this."""
+
+    def record_refusal(self, peer_id: str, host: str) -> None:
+        """Count and log a connection that is closed because its peer is not admitted."""
+
+    def disconnect_unless_admitted(self, peer_id: str) -> None:
+        """Close the connections with a peer if it is not admitted."""
+
     def rejects_peer(self, peer_id: str, *, is_outbound: bool) -> bool:
         """Return whether a new connection with a peer must be closed.
 

@@ -4,8 +4,8 @@ Everything here runs on the asyncio event loop. Gossip is best effort. A message
 lost or reordered, so a caller that needs reliability must request the missing data. A request either returns a response
 or raises an error within its timeout.
 
-Any peer that is not banned may connect. A connection therefore implies no trust: receivers verify the content of each
-message, for example by its signatures or its hash.
+Unless ``Network.restrict`` closes the network, any peer that is not banned may connect. Even in a closed network, a
+connection implies no trust: receivers verify the content of each message, for example by its signatures or its hash.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Protocol
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, AgentWorldError, InvalidField, NotAvailable
+from agentworld_core.peer_admission import PeerAdmission
 
 MIB = 1024 * 1024
 
@@ -32,6 +33,34 @@ class PeerUnavailable(NotAvailable):
     """
 
     code = "peer_unavailable"
+
+
+class PeerRefused(NotAvailable):
+    """A node with a closed peer network does not admit the other end of a connection."""
+
+    code = "peer_refused"
+
+    def __init__(self, message: str, *, remedy: str, refusing_id: str = ""):
+        super().__init__(message, remedy=remedy)
+        self.refusing_id = refusing_id
+
+
+def refused_by_peers_error(own_id: str, *, peer_id: str = "") -> PeerRefused:
+    """Return the error of a node that its peers do not admit. ``peer_id`` is one of these peers."""
+    return PeerRefused(
+        "this node is refused by its peers, because their peer network is closed",
+        remedy=f"add peer id {own_id} to spec.network.allowedPeers of their World",
+        refusing_id=peer_id,
+    )
+
+
+def peer_not_admitted_error(own_id: str, *, peer_id: str) -> PeerRefused:
+    """Return the error of a node that has dialed an address, and does not admit the peer that answered."""
+    return PeerRefused(
+        "this node does not admit the peer at a listed address, because its own peer network is closed",
+        remedy=f"add peer id {peer_id} to spec.network.allowedPeers of this World",
+        refusing_id=own_id,
+    )
 
 
 class RequestFailed(AgentWorldError):
@@ -165,6 +194,15 @@ class Network(Protocol):
         Banned peers are disconnected and cannot reconnect. Only a limited number of unknown peers may connect.
         """
 
+    def restrict(self, admission: PeerAdmission) -> None:
+        """Replace the rule that decides which peers are accepted and dialed, and disconnect the peers that it excludes.
+
+        Call this before ``start`` too, so that a closed network is never open. Until the first call, all are admitted.
+        """
+
+    def refusals(self) -> tuple[PeerRefused, ...]:
+        """Return an error for each disconnected peer of ``set_peers`` whose last dial was refused by either side."""
+
     def connected(self) -> tuple[str, ...]:
         """Return the sorted ids of the peers that have an open connection."""
 
@@ -173,6 +211,15 @@ class Network(Protocol):
 
     def counters(self) -> Mapping[str, int]:
         """Return the cumulative event counts by name. ``handlers.COUNTERS`` lists the names."""
+
+
+def check_not_refused(network: Network, *, at_least: int = 1) -> None:
+    """Raise PeerRefused if no peer is connected, and ``at_least`` of the dialed peers were refused by either side."""
+    refusals = network.refusals()
+    if refusals and len(refusals) >= at_least and not network.connected():
+        raise refusals[0].with_traceback(
+            None
+        )  # the same error may be raised many times, which would grow its traceback
 
 
 ValueValidator = Callable[[bytes], int]

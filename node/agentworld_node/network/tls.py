@@ -10,6 +10,10 @@ peers that the author cannot reach. To avoid duplicates, peers tell each other t
 The same TCP port can also serve libp2p, for peers that support nothing else. The first byte of an inbound connection
 selects the transport. Both transports share this network's bans, limits and queues.
 
+In a closed network, a stream carries only the peers' proofs until each side has admitted the other. A listener tells a
+dialer that it is refused, so that the dialer can name the remedy. libp2p has no proofs: a peer that is not admitted by
+its id may use libp2p only while it has a TLS stream.
+
 A peer that sends a malformed frame is disconnected, but may dial again. A message with an invalid signature is dropped
 and counted, and the peer that relayed it stays connected.
 """
@@ -29,14 +33,17 @@ from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TooLarge
 from agentworld_core.ids import check_peer_id, peer_id_of
+from agentworld_core.peer_admission import PeerAdmission
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.dialer import Dial, Dialer, is_local, keeps_first_connection, start_background_task
 from agentworld_node.network.envelopes import EnvelopeCodec
 from agentworld_node.network.frames import FrameError, Kind, Message, encode_request, parse_request
+from agentworld_node.network.gate import Gate, parse_proofs
 from agentworld_node.network.handlers import Counters, Inbox, Server
 from agentworld_node.network.handshake import (
     ALPN,
+    ALPN_WITH_ADMISSION,
     TLS_FIRST_BYTE,
     Handshake,
     HandshakeError,
@@ -47,10 +54,13 @@ from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
     Peer,
+    PeerRefused,
     PeerUnavailable,
     RequestHandler,
     hosts_to_listen_on,
     listens_on_all,
+    peer_not_admitted_error,
+    refused_by_peers_error,
 )
 from agentworld_node.network.lookup import Lookup
 from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_TIMEOUT_SECONDS, Stream
@@ -86,7 +96,7 @@ class NetworkConfig:
 
 
 class TlsStream(Stream):
-    """A Stream over TLS. It is usable once the peer is authenticated and has listed its gossip subscriptions.
+    """A Stream over TLS. It is usable once the peer is authenticated and admitted, and has listed its topics.
 
     For an outbound stream, ``expected_peer_id`` is the id that was dialed, or empty to accept any peer. For an inbound
     stream it is None.
@@ -101,20 +111,30 @@ class TlsStream(Stream):
         self.opened_at = 0.0
         self.topics: frozenset[str] = frozenset()
         self.neighbors: frozenset[str] = frozenset()
+        self.proofs: tuple[str, ...] = ()
+        """The peer's proofs of an internal key. They are checked again whenever the admission rule changes."""
+        self.refusal: PeerRefused | None = None
+        """The reason why an outbound stream was closed during its setup, if either side refused the other."""
         self.setup_done = asyncio.Event()
         """Set once the stream has either become usable or been closed."""
         self._network = network
         self._expected_peer_id = expected_peer_id
         self._setup_bytes = 0
+        self._supports_admission = False
+        self._awaits_proofs = False
         self._handshake: Handshake
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         ssl_object, tcp_socket = transport.get_extra_info("ssl_object"), transport.get_extra_info("socket")
         address = transport.get_extra_info("peername")
-        if self._transport is None or address is None or ssl_object.selected_alpn_protocol() != ALPN:
+        protocol = None if self._transport is None else ssl_object.selected_alpn_protocol()
+        if self._transport is None or address is None or protocol not in (ALPN, ALPN_WITH_ADMISSION):
             self.close()
             return
+        self._supports_admission = protocol == ALPN_WITH_ADMISSION
+        if self._supports_admission:
+            self.accepted_kinds = (Kind.TOPICS, Kind.PROOFS, *([Kind.REFUSED] if self.is_outbound else []))
         self.host = address[0]
         self._transport.set_write_buffer_limits(_MAX_UNSENT_BYTES)
         for name, value in (
@@ -145,8 +165,11 @@ class TlsStream(Stream):
             if self._network.rejects_peer(self.peer_id, is_outbound=self.is_outbound):
                 self.close()
                 return
+            self.send_proofs()
             if self.is_outbound:  # the listener sends its topics only after it has admitted the stream
-                self.send_names(Kind.TOPICS, self._network.inbox.topics())
+                self._awaits_proofs = self._supports_admission and not self.is_admitted()
+                if not self._awaits_proofs:
+                    self._request_setup()
         super().data_received(data)
         # Until setup is done, the peer does not count against the limit on unknown peers, so bound its input here.
         if not self.setup_done.is_set():
@@ -158,9 +181,18 @@ class TlsStream(Stream):
         if message.kind is Kind.TOPICS:
             self.topics = parse_name_list(message.body)
             if not self.setup_done.is_set():
-                self.setup_done.set()
-                self.accepted_kinds = frozenset(Kind)
-                self._network.stream_opened(self)
+                self._complete_setup()
+        elif message.kind is Kind.PROOFS:
+            self.proofs = parse_proofs(message.body)
+            if self._awaits_proofs:
+                self._awaits_proofs = False
+                self._request_setup()
+            elif self.setup_done.is_set():
+                self._network.disconnect_unless_admitted(self.peer_id)
+        elif message.kind is Kind.REFUSED:
+            self._network.counts.add("dials_refused")
+            self.refusal = refused_by_peers_error(self._network.peer_id, peer_id=self.peer_id)
+            self.close()
         elif message.kind is Kind.NEIGHBORS:
             self.neighbors = parse_name_list(message.body)
         elif message.kind is Kind.SIGNED:
@@ -173,8 +205,46 @@ class TlsStream(Stream):
         else:
             super().handle_message(message)
 
+    def is_admitted(self) -> bool:
+        """Return whether the network's current rule admits the peer, with the proofs that it has presented so far."""
+        return self._network.gate.admission.admits(self.peer_id, self.proofs)
+
+    def send_proofs(self) -> None:
+        """Send the peer this node's proofs, of which there may be none, unless the peer does not support them."""
+        if self._supports_admission:
+            self.send_names(Kind.PROOFS, self._network.gate.proofs)
+            self.flush()  # the proofs must arrive before the topics, and a shorter message would overtake them
+
+    def _request_setup(self) -> None:
+        """Send the dialer's topics if it admits the listener. The topics name the world, so a stranger gets none."""
+        if self.is_admitted():
+            self.send_names(Kind.TOPICS, self._network.inbox.topics())
+        else:
+            self._refuse()
+
+    def _complete_setup(self) -> None:
+        """Register the stream if its peer is admitted. Only then does the stream accept requests and gossip."""
+        if self.is_admitted():
+            self.setup_done.set()
+            self.accepted_kinds = frozenset(Kind) - {Kind.REFUSED}
+            self._network.stream_opened(self)
+        else:
+            self._refuse()
+
+    def _refuse(self) -> None:
+        """End the setup with a peer that is not admitted, and tell a dialer the reason if it can understand it."""
+        self._network.record_refusal(self.peer_id, self.host)
+        if self.is_outbound:
+            self.refusal = peer_not_admitted_error(self._network.peer_id, peer_id=self.peer_id)
+        if self.is_outbound or not self._supports_admission:
+            self.close()
+            return
+        # Closing now could discard the frame. The dialer closes the stream, or else the handshake's timeout does.
+        self.accepted_kinds = ()
+        self._send(Message(Kind.REFUSED, 0))
+
     def send_names(self, kind: Kind, names: Collection[str]) -> None:
-        """Send the peer this node's subscribed topics (Kind.TOPICS) or its connected peers (Kind.NEIGHBORS)."""
+        """Send the peer a list of this node's topics, connected peers (Kind.NEIGHBORS) or proofs."""
         # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
         # the stream, because the peer would otherwise keep a stale list.
         if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
@@ -208,6 +278,7 @@ class TlsNetwork:
         self.port = config.listen_port
         self.limits = limits or Limits()
         self.counts = Counters()
+        self.gate = Gate(self.peer_id, self.counts)
         self.inbox = Inbox(limits=self.limits, counters=self.counts)
         self.server = Server(limits=self.limits, counters=self.counts)
         self.envelopes = EnvelopeCodec(self.identity, payload_bytes=self.limits.publish_bytes)
@@ -273,7 +344,8 @@ class TlsNetwork:
             self.counts.add("dropped_outbound")
             return
         all_peers_use_tls = len(self.streams) == len(self._connected)
-        if all_peers_use_tls and self.known_peers and self.streams.keys() >= self.known_peers:
+        reaches_known_peers = self.known_peers and self.streams.keys() >= self.known_peers
+        if all_peers_use_tls and reaches_known_peers and not self.gate.admission.needs_relay:
             # All peers get the message directly from this node, so it is not relayed and needs no signature.
             self._broadcast(Kind.GOSSIP, topic, encode_request(topic, payload), self.streams.values())
         else:
@@ -335,6 +407,21 @@ class TlsNetwork:
                     self.libp2p.disconnect(peer_id)
             self._update_dialers()
 
+    def restrict(self, admission: PeerAdmission) -> None:
+        if admission == self.gate.admission:
+            return
+        previous_proofs = self.gate.proofs
+        self.gate.update(admission)
+        for peer_id in {*self.streams, *(self.libp2p.hosts_by_peer if self.libp2p else ())}:
+            self.disconnect_unless_admitted(peer_id)
+        if self.gate.proofs != previous_proofs:
+            for stream in [*self.streams.values()]:
+                stream.send_proofs()
+        self._update_dialers()
+
+    def refusals(self) -> tuple[PeerRefused, ...]:
+        return self._dialer.refusals()
+
     def connected(self) -> tuple[str, ...]:
         return self._connected
 
@@ -394,6 +481,24 @@ class TlsNetwork:
         hosts = [stream.host for stream in self.streams.values()] + (self.libp2p.hosts() if self.libp2p else [])
         return not all(host and is_local(host) for host in hosts)
 
+    def admits(self, peer_id: str) -> bool:
+        stream = self.streams.get(peer_id)
+        return self.gate.admission.admits(peer_id, () if stream is None else stream.proofs)
+
+    def record_refusal(self, peer_id: str, host: str) -> None:
+        self.gate.record_refusal(peer_id, host, now=time.monotonic())
+
+    def disconnect_unless_admitted(self, peer_id: str) -> None:
+        """Close the connections with a peer that is no longer admitted. It learns the reason when it dials again."""
+        if self.admits(peer_id):
+            return
+        if (stream := self.streams.get(peer_id)) is not None:
+            self.record_refusal(peer_id, stream.host)
+            stream.close()
+        elif self.libp2p is not None and peer_id in self.libp2p.hosts_by_peer:
+            self.record_refusal(peer_id, self.libp2p.hosts_by_peer[peer_id])
+            self.libp2p.disconnect(peer_id)
+
     def rejects_peer(self, peer_id: str, *, is_outbound: bool) -> bool:
         unknown_peers = {*self._connected} - self.known_peers - {peer_id}
         is_over_limit = (
@@ -412,10 +517,15 @@ class TlsNetwork:
     def _update_dialers(self) -> None:
         """Tell the TLS and libp2p dialers to stay connected to the peers from ``set_peers``, except banned ones.
 
-        They are updated only while the network is running.
+        A peer that is not admitted by its id is not dialed either. If only its address is known, it is dialed and then
+        checked. The dialers are updated only while the network is running.
         """
         if self._listeners:
-            peers = [peer for peer in self._peers if peer.peer_id not in self._banned]
+            peers = [
+                peer
+                for peer in self._peers
+                if peer.peer_id not in self._banned and (not peer.peer_id or self.gate.admission.admits(peer.peer_id))
+            ]
             self._dialer.set_peers(peers)
             if self.libp2p is not None:
                 self.libp2p.dialer.set_peers(peers)
@@ -503,6 +613,7 @@ class TlsNetwork:
         stream.send_names(Kind.TOPICS, self.inbox.topics())
         stream.flush()  # the topics must arrive first, and a shorter message would overtake them in the queue
         stream.send_names(Kind.NEIGHBORS, self._neighbors)
+        stream.send_proofs()  # the internal key may have been replaced during the setup
         if existing is not None:
             self.counts.add("connections_closed")
             existing.abort("the peer has opened a newer stream")
@@ -513,6 +624,8 @@ class TlsNetwork:
         if self.streams.get(stream.peer_id) is stream:
             del self.streams[stream.peer_id]
             self.counts.add("connections_closed")
+            if self.libp2p is not None and not self.admits(stream.peer_id):
+                self.libp2p.disconnect(stream.peer_id)
             self.connection_changed(stream.peer_id, self._dialer)
 
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
@@ -564,13 +677,15 @@ class TlsNetwork:
 
 
 async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:
-    """Wait for the TLS connection and the stream's setup. Raise OSError or PeerUnavailable if either fails."""
+    """Wait for the TLS connection and the stream's setup. Raise OSError or NotAvailable if either fails."""
     try:
         await tls_connection
         await stream.setup_done.wait()
     except BaseException:
         stream.close()
         raise
+    if stream.refusal is not None:
+        raise stream.refusal
     if stream.is_closed:
         raise PeerUnavailable(
             "the remote node is not the expected peer, does not support TLS streams, or rejected this node"

@@ -28,7 +28,7 @@ from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.genesis import check_founded_together
 from agentworld_core.planning.topology import Topology
-from agentworld_node.network.interface import MIB, Network, Peer
+from agentworld_node.network.interface import MIB, Network, Peer, check_not_refused
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.supervisor.fleet import bind_address
 from agentworld_node.supervisor.world_dir import WorldDir
@@ -96,7 +96,7 @@ class GenesisExchange:
         The membership directory inside the genesis is signed immediately.
 
         Because the collecting party signs last, the draft that others see always lacks at least two signatures. No
-        other party can then complete a copy by itself, which would create a second genesis with a different hash.
+        other party can then complete a copy alone, which would create a second genesis with a different hash.
         """
         signed = self._signed(draft)
         if signed.is_final:
@@ -108,7 +108,8 @@ class GenesisExchange:
         """Fetch the genesis that an invitation names from any connected peer. It may still be missing signatures.
 
         ``signed_draft`` is sent with the request, so that the collecting party can merge its signatures. Raise
-        HashMismatch if the peers have a different genesis, and NotAvailable if none responds in time.
+        HashMismatch if the peers have a different genesis, PeerRefused if they do not admit this party, and
+        NotAvailable if none responds in time.
         """
         loop, mismatch = asyncio.get_running_loop(), None
         deadline = loop.time() + (RESPONSE_TIMEOUT_SECONDS if signed_draft is None else SIGNING_TIMEOUT_SECONDS)
@@ -129,6 +130,7 @@ class GenesisExchange:
                 mismatch = draft
             if mismatch is not None and len(self._network.connected()) >= len(invitation.peers):
                 break
+            check_not_refused(self._network, at_least=len(invitation.peers))
             await asyncio.sleep(POLL_SECONDS)
         addresses = ", ".join(invitation.peers)
         if mismatch is not None:
@@ -136,6 +138,7 @@ class GenesisExchange:
                 f"the nodes at {addresses} have a different genesis than the invitation ({invitation.genesis_hash})"
             )
             raise HashMismatch(message, remedy="ask for a new invitation")
+        check_not_refused(self._network)
         remedy = (
             "check that `agentworld bootstrap` or the world is running there, and that no firewall blocks these ports"
         )

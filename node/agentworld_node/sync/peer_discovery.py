@@ -5,7 +5,7 @@ that it provides. A node that is missing blocks, or has too few peers, looks up 
 addition to the peers in its peers file (the *listed* peers).
 
 A peer of another world is disconnected for a while. So is an unknown peer, one that is neither a member nor listed, if
-it repeatedly sends invalid messages.
+it repeatedly sends invalid messages. With ``network.peers: Members``, only admitted peers are connected at all.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from agentworld_client.util.clock import monotonic_ms
+from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import AgentWorldError, StateMismatch, WrongWorld
 from agentworld_core.ids import head_key, membership_key, providers_key
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
+from agentworld_core.peer_admission import build_admission
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import LogStart, create_log_start
@@ -74,6 +76,8 @@ class PeerFinder:
     settings: SettingsFile
     fetch_directories: Callable[[Sequence[str]], Awaitable[Sequence[Directory]]]
     discoverable: bool = True
+    access: Callable[[], AccessPolicy | None] = lambda: None
+    """Returns the node's current access policy."""
 
     def __post_init__(self) -> None:
         self._world_id = self.ledger.genesis.world_id
@@ -88,6 +92,7 @@ class PeerFinder:
         self.genesis_check = GenesisCheck(
             self.ledger.genesis, self.ledger.genesis_hash, self.network, on_result=self.sync.presence.record_genesis
         )
+        self.restrict()  # the network starts before the discovery loops, and must not be open until then
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start storing the world's DHT records for other nodes, and run the discovery loops in the task group."""
@@ -194,11 +199,18 @@ class PeerFinder:
         listed_ids = {peer.peer_id for peer in listed}
         self.network.set_peers([*listed, *(peer for peer in discovered if peer.peer_id not in listed_ids)])
         self._listed, self._discovered = listed, discovered
+        self.restrict()
 
     # Connections
 
+    def restrict(self) -> None:
+        """Give the network the admission rule for the current policy, membership directories and listed peers."""
+        listed_ids = [peer.peer_id for peer in self._listed]
+        self.network.restrict(build_admission(self.access(), self.ledger.chain, listed=listed_ids))
+
     def admit(self) -> None:
         """Update the network's admission lists: the known peers, and the peers whose connections are refused."""
+        self.restrict()
         scores = self.sync.requester.scores
         now = monotonic_ms()
         known = self.known()

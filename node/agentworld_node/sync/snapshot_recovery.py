@@ -12,8 +12,10 @@ import logging
 from pathlib import Path
 
 from agentworld_client.keys import load
+from agentworld_core.peer_admission import build_admission
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.access_file import AccessFile
 from agentworld_node.backup.reader import BucketReader
 from agentworld_node.config_files import read_genesis, read_peers, watch_settings
 from agentworld_node.ledger.ledger import Ledger
@@ -36,12 +38,14 @@ async def recover_snapshot(
     *,
     sandbox: Sandbox | None = None,
     network: Network | None = None,
+    access_file: AccessFile | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> None:
     """Fetch a snapshot from peers or the bucket into the data directory, so that the ledger can be opened again.
 
     ``open_error`` is the error with which opening the ledger failed. It is raised again if no snapshot can be fetched
-    within the timeout. If ``network`` is given, it must not be started yet; this function starts and stops it.
+    within the timeout. If ``network`` is given, it must not be started yet; this function starts and stops it. The
+    network follows the policy in ``access_file``, as the node's own network does.
     """
     log.warning("%s; requesting a snapshot from peers", open_error.message)
     # The ledger is opened without its state. It still has its blocks, which tell us the snapshots to request.
@@ -64,9 +68,17 @@ async def recover_snapshot(
             world_id=config.world_id, requester=PeerRequester(network), read=ledger.each_blob, read_bucket=bucket.read
         )
         snapshots = StateSync(ledger=ledger, content=content, sandbox=sandbox)
+        listed = read_peers(Path(config.peers_file), own=network.peer_id) if config.peers_file else ()
+
+        def apply_policy() -> None:
+            if access_file is not None:
+                access_file.reload()
+                listed_ids = [peer.peer_id for peer in listed]
+                network.restrict(build_admission(access_file.policy, ledger.chain, listed=listed_ids))
+
+        apply_policy()
         await network.start()
-        if config.peers_file:
-            network.set_peers(read_peers(Path(config.peers_file), own=network.peer_id))
+        network.set_peers(listed)
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout_seconds
         while not (await snapshots.repair_snapshot() or await snapshots.start_from_peers()):
@@ -77,8 +89,11 @@ async def recover_snapshot(
                         "history"
                     )
                     open_error.remedy = f"{open_error.remedy}; {hint}"
+                if not network.connected() and (refusals := network.refusals()):
+                    open_error.remedy = f"{open_error.remedy}; {refusals[0]}"
                 raise open_error
             await asyncio.sleep(RETRY_SECONDS)
+            apply_policy()
     finally:
         await network.stop()
         await ledger.wait_until_idle()

@@ -32,7 +32,7 @@ from agentworld_node.lease import handover
 from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.network import lookup
-from agentworld_node.network.interface import PeerUnavailable
+from agentworld_node.network.interface import PeerRefused, PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
 from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, state_sync
 from agentworld_node.sync.evidence import SharedEvidence
@@ -145,6 +145,7 @@ KINDS: dict[type[AgentWorldError], tuple[str, str]] = {
     Expired: ("action_expired", "ERR_TIMEOUT"),
     NotAvailable: ("not_available", "ERR_NOT_AVAILABLE"),
     PeerUnavailable: ("peer_unavailable", "ERR_NOT_AVAILABLE"),
+    PeerRefused: ("peer_refused", "ERR_NOT_AVAILABLE"),
     StorageFull: ("storage_full", "ERR_NOT_AVAILABLE"),
     SandboxMissing: ("sandbox_missing", "ERR_NOT_AVAILABLE"),
 }

@@ -49,6 +49,15 @@ async def observe(
             help="Data directory to keep and resume from. Default: a temporary directory.",
         ),
     ] = None,
+    identity_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--identity-file",
+            metavar="FILE",
+            help="Key file to use as the network identity, for a world that admits only listed peer IDs."
+            " `agentworld keys generate FILE -o json` creates one and prints its peer ID.",
+        ),
+    ] = None,
     host: Annotated[
         str, typer.Option("--host", help="Address to listen on. Use 0.0.0.0 for all interfaces.")
     ] = "127.0.0.1",
@@ -80,7 +89,7 @@ async def observe(
     origin = observer.Origin(world_id=world, genesis_hash=trusted_hash, peers=peer, genesis_file=genesis)
     try:
         async with observer.observe(
-            origin, folder=data_folder, http_host=host, http_port=port, replay=replay
+            origin, folder=data_folder, http_host=host, http_port=port, replay=replay, identity_file=identity_file
         ) as running:
             if once:
                 report = await running.sync()

@@ -8,6 +8,7 @@ and the decision to relay a message all stay on the asyncio loop, shared with th
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import socket
 import threading
@@ -66,8 +67,9 @@ class Libp2pAdapter:
         self.streams: dict[str, Stream] = {}
         """The stream for outgoing requests to each connected peer, by peer id."""
         self.dialer = network.create_dialer(self._dial, self.streams)
+        self.hosts_by_peer: dict[str, str] = {}
+        """The IP address of each connected peer, or an empty string if it is unknown."""
         self._connections: dict[str, IMuxedConn] = {}
-        self._hosts: dict[str, str] = {}
         self._queued_messages = self._queued_bytes = 0  # messages that the trio thread has not picked up yet
         self._session: Session | None = None
         self._thread = threading.Thread(target=self._run_thread, name="libp2p", daemon=True)
@@ -145,7 +147,7 @@ class Libp2pAdapter:
 
     def hosts(self) -> list[str]:
         """Return the IP address of each connected peer, with an empty string for an unknown address."""
-        return [*self._hosts.values()]
+        return [*self.hosts_by_peer.values()]
 
     # DHT operations
 
@@ -181,7 +183,8 @@ class Libp2pAdapter:
         if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_outbound):
             self._post(lambda session: session.abort(muxed_conn))
         else:
-            self._connections[peer_id], self._hosts[peer_id] = muxed_conn, host
+            self._connections[peer_id], self.hosts_by_peer[peer_id] = muxed_conn, host
+            self.network.disconnect_unless_admitted(peer_id)  # the rule may have changed since the swarm checked it
 
     def attach_stream(self, pipe: Pipe, muxed_conn: IMuxedConn) -> None:
         """Connect a peer's request Stream to ``pipe``, the transport that carries its bytes over libp2p.
@@ -199,7 +202,7 @@ class Libp2pAdapter:
 
     def disconnect(self, peer_id: str) -> None:
         """Unregister the libp2p connection with a peer, and abort it if it is still open."""
-        self._hosts.pop(peer_id, None)
+        self.hosts_by_peer.pop(peer_id, None)
         if (muxed_conn := self._connections.pop(peer_id, None)) is not None:
             self._post(lambda session: session.abort(muxed_conn))
         if (stream := self.streams.pop(peer_id, None)) is not None:
@@ -293,7 +296,7 @@ def _complete_future(future: asyncio.Future[Any], outcome: object) -> None:
 class Session:
     """One run of the libp2p host in the trio thread, from its start until it stops or crashes.
 
-    For thread safety, it reads only attributes of the network that are never mutated in place.
+    For thread safety, it reads only attributes of the network that are never mutated in place, and calls ``admits``.
     """
 
     def __init__(self, adapter: Libp2pAdapter):
@@ -305,7 +308,13 @@ class Session:
         self._nursery: trio.Nursery
         self._channels: Channels
         patches.apply()
-        self._swarm = create_swarm(network.identity.seed, counters=bridge, changed=self._connection_changed)
+        self._swarm = create_swarm(
+            network.identity.seed,
+            counters=bridge,
+            changed=self._connection_changed,
+            admits=network.admits,
+            on_refused=functools.partial(bridge.to_asyncio, network.record_refusal),
+        )
         announced = [tcp_multiaddr(*split_address(address)) for address in network.addresses()]
         self._host = BasicHost(
             self._swarm, announce_addrs=announced, negotiate_timeout=10, disable_identify_address_discovery=True

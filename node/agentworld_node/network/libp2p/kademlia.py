@@ -205,6 +205,8 @@ class _DialingHost:
         return await self._host.new_stream(peer_id, protocols)
 
     async def _dial(self, peer_id: ID) -> None:
+        if not self._swarm.admits(str(peer_id)):
+            raise SwarmException(f"peer {peer_id} is not admitted")
         self._dialed_peers = {peer for peer in self._dialed_peers if self._swarm.get_connections(peer)}
         if len(self._dialed_peers) >= _MAX_EXTRA_CONNECTIONS:
             raise SwarmException("the Kademlia connection limit has been reached")

@@ -38,6 +38,7 @@ from libp2p.security.noise.transport import PROTOCOL_ID as NOISE_ID
 from libp2p.security.noise.transport import Transport as NoiseTransport
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX_ID
 from libp2p.stream_muxer.yamux.yamux import Yamux
+from libp2p.transport.exceptions import MuxerUpgradeFailure
 from libp2p.transport.tcp.tcp import TCP
 from libp2p.transport.upgrader import TransportUpgrader
 from multiaddr import Multiaddr  # type: ignore[import-untyped]
@@ -54,6 +55,9 @@ logging.getLogger("libp2p").setLevel(logging.CRITICAL)
 _CLOSE_TIMEOUT_SECONDS = 4.0
 # Yamux accepts any number of streams, and each can buffer a whole window of unread data. A node needs about ten.
 _MAX_STREAMS_PER_CONNECTION = 256
+# A gateway dials over TLS and libp2p at the same time, and is admitted only once its TLS stream has carried its proof.
+_PROOF_WAIT_SECONDS = 2.0
+_PROOF_POLL_SECONDS = 0.1
 
 ANY_PEER = ID(PEER_PREFIX + bytes(32))
 """A placeholder id for dialing an address without knowing which peer is there. No node's key has this id."""
@@ -62,11 +66,21 @@ ConnectionCallback = Callable[[INetConn, bool], None]
 """A callback for each connection that opens (True) or closes (False)."""
 
 
-class _AnyPeerUpgrader(TransportUpgrader):
-    """A connection upgrader that can also dial ``ANY_PEER``. The remote peer must still prove its own id.
+class _Upgrader(TransportUpgrader):
+    """A connection upgrader that refuses the peers that are not admitted, and can also dial ``ANY_PEER``.
+
+    A peer is refused after it has proved its id and before the connection has a multiplexer. It can therefore open no
+    stream for any protocol, including those that libp2p serves by itself, such as identify and Kademlia.
 
     libp2p refuses to dial without a peer id, although the Noise handshake does not need one.
     """
+
+    def __init__(self, noise: NoiseTransport, *, admits: Callable[[str], bool], on_refused: Callable[[str, str], None]):
+        super().__init__(
+            secure_transports_by_protocol={NOISE_ID: noise}, muxer_transports_by_protocol={TProtocol(YAMUX_ID): Yamux}
+        )
+        self.admits = admits
+        self._on_refused = on_refused
 
     async def upgrade_security(
         self, raw_conn: IRawConnection, is_initiator: bool, peer_id: ID | None = None
@@ -76,6 +90,14 @@ class _AnyPeerUpgrader(TransportUpgrader):
         return await super().upgrade_security(raw_conn, is_initiator, peer_id)
 
     async def upgrade_connection(self, conn: ISecureConn, peer_id: ID) -> IMuxedConn:  # noqa: ARG002
+        remote_id = str(conn.get_remote_peer())
+        host, *_ = conn.get_remote_address() or ("",)
+        deadline = trio.current_time() + _PROOF_WAIT_SECONDS
+        while not self.admits(remote_id):
+            if trio.current_time() >= deadline:
+                self._on_refused(remote_id, host)
+                raise MuxerUpgradeFailure(f"peer {remote_id} is not admitted")
+            await trio.sleep(_PROOF_POLL_SECONDS)
         return await super().upgrade_connection(conn, conn.get_remote_peer())
 
 
@@ -112,7 +134,7 @@ class SingleConnectionSwarm(Swarm):
         peer_id: ID,
         *,
         peerstore: PeerStore,
-        upgrader: TransportUpgrader,
+        upgrader: _Upgrader,
         counters: Counters,
         changed: ConnectionCallback,
     ):
@@ -120,6 +142,7 @@ class SingleConnectionSwarm(Swarm):
         retry = RetryConfig(max_retries=0)
         super().__init__(peer_id, peerstore, upgrader, [TCP()], retry_config=retry, connection_config=config)
         self.auto_connector = _NoAutoConnector(self)
+        self.admits = upgrader.admits
         self._counters = counters
         self._on_connection_change = changed
         self._add_conn_locks: dict[ID, trio.Lock] = {}
@@ -259,17 +282,24 @@ class SingleConnectionSwarm(Swarm):
         super().set_stream_handler(guarded)
 
 
-def create_swarm(seed: bytes, *, counters: Counters, changed: ConnectionCallback) -> SingleConnectionSwarm:
-    """Create a swarm that supports only TCP, Noise and yamux, with the Ed25519 identity derived from ``seed``."""
+def create_swarm(
+    seed: bytes,
+    *,
+    counters: Counters,
+    changed: ConnectionCallback,
+    admits: Callable[[str], bool],
+    on_refused: Callable[[str, str], None],
+) -> SingleConnectionSwarm:
+    """Create a swarm that supports only TCP, Noise and yamux, with the Ed25519 identity derived from ``seed``.
+
+    ``admits`` decides which peer ids may connect. ``on_refused`` is called with the id and the IP address of any other.
+    """
     key_pair = create_new_key_pair(seed)
     peer_id = ID.from_pubkey(key_pair.public_key)
     peerstore = _Peerstore()
     peerstore.add_key_pair(peer_id, key_pair)
     noise = NoiseTransport(key_pair, noise_privkey=create_new_x25519_key_pair().private_key)
-    upgrader = _AnyPeerUpgrader(
-        secure_transports_by_protocol={NOISE_ID: noise},
-        muxer_transports_by_protocol={TProtocol(YAMUX_ID): Yamux},
-    )
+    upgrader = _Upgrader(noise, admits=admits, on_refused=on_refused)
     return SingleConnectionSwarm(peer_id, peerstore=peerstore, upgrader=upgrader, counters=counters, changed=changed)
 
 

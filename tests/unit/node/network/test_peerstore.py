@@ -16,7 +16,9 @@ HOUR_NS = 3600 * 10**9
 
 
 def test_a_record_replaces_one_from_the_future_but_an_old_record_is_refused() -> None:
-    store = create_swarm(bytes(32), counters=Counters(), changed=lambda _one, _opened: None).peerstore
+    store = create_swarm(
+        bytes(32), counters=Counters(), changed=lambda *_: None, admits=bool, on_refused=lambda *_: None
+    ).peerstore
     keys, now = create_new_key_pair(b"1" * 32), time.time_ns()
 
     def takes(number: int) -> bool:
