@@ -82,6 +82,10 @@ class Guard:
         if client is not None and client.role in _PERMISSIONS:
             response.headers[PERMISSION_HEADER] = _PERMISSIONS[client.role]
             response.headers["Cache-Control"] = response.headers["Cache-Control"].replace("public", "private")
+            if not client.is_guest:
+                # HTTP allows a challenge on any response that a credential might change. The web UI then offers to sign
+                # in, which would be useless for the holder of a share link.
+                response.headers.setdefault("WWW-Authenticate", 'Bearer realm="agent-world"')
 
     async def end_revoked_requests(self) -> None:
         """Disconnect, until canceled, the requests in progress that the current policy no longer allows."""
