@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agentworld_client.credentials import Credentials, find_credentials
+from agentworld_client.credentials import Credentials, find_credentials, find_replacement
 from agentworld_client.util.ca_bundle import MAX_BUNDLE_BYTES, create_tls_context, parse_ca_bundle
 from agentworld_client.util.os_errors import reason_of
 from agentworld_client.util.redaction import without_credentials
@@ -176,6 +176,11 @@ class CredentialLookup:
                 field="token",
                 remedy="remove one of them",
             )
+
+    def resolve(self, url: str) -> tuple[str, Iterator[Credentials]]:
+        """Return the address to which a request for ``url`` is sent, and the ``candidates`` to present there."""
+        endpoint = find_replacement(url) if self._credentials is None and self._token is None else None
+        return (url, self.candidates(url)) if endpoint is None else (endpoint.url, iter([endpoint.credentials]))
 
     def candidates(self, url: str) -> Iterator[Credentials]:
         """Yield the credentials for a request to ``url``, and then those to try if the gateway rejects the token.

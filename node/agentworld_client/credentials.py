@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import functools
 import ssl
+from collections.abc import Callable
 
 import aiohttp
 
@@ -39,6 +40,30 @@ def register_credentials(url: str, credentials: Credentials) -> None:
 def find_credentials(url: str) -> Credentials:
     """Return the credentials that are registered for ``url``, or empty ones."""
     return _credentials_by_url.get(url, Credentials())
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """The URL of a node, and the credentials to present there."""
+
+    url: str
+    credentials: Credentials = dataclasses.field(default_factory=Credentials)
+
+
+_endpoint_finders: list[Callable[[str], Endpoint | None]] = []
+
+
+def set_endpoint_finder(finder: Callable[[str], Endpoint | None] | None) -> None:
+    """Let ``finder`` replace the URL and credentials of each request of the clients that are given no credentials.
+
+    The CLI uses this to reach a protected local world at its internal port, while commands keep the client address.
+    """
+    _endpoint_finders[:] = [] if finder is None else [finder]
+
+
+def find_replacement(url: str) -> Endpoint | None:
+    """Return the endpoint that takes the place of ``url`` for the next request, or None."""
+    return _endpoint_finders[0](url) if _endpoint_finders else None
 
 
 @functools.lru_cache(maxsize=4096)  # aiohttp reuses a connection only for the same Fingerprint object

@@ -130,7 +130,7 @@ class HttpTransport:
             except (GatewayError, GatewayUnreachable) as failure:
                 if search.skip(url, failure):
                     continue
-                error = search.explain(failure)
+                error = search.explain(url, failure)
                 failures += 1
                 now = asyncio.get_running_loop().time()
                 if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
@@ -205,7 +205,8 @@ class HttpTransport:
 
         aiohttp drops the token if a redirect leads to another origin.
         """
-        session, candidates = self._require_session(), self._credentials.candidates(url)
+        session = self._require_session()
+        url, candidates = self._credentials.resolve(url)
         credentials = next(candidates)
         while True:
             # A large body is streamed in chunks, so that writing it does not block the event loop.
@@ -237,34 +238,36 @@ class SchemeSearch:
         self._transport = transport
         self.skipped: set[str] = set()
         """The addresses that had the wrong scheme since the last delay."""
-        self._other_error: AgentWorldError | None = None
+        self._other_errors: dict[str, AgentWorldError] = {}  # the last error of each address with the right scheme
 
     def reset(self) -> None:
         """Forget the failures so far, because a connection has succeeded."""
         self.skipped.clear()
-        self._other_error = None
+        self._other_errors.clear()
 
     def skip(self, url: str, error: AgentWorldError) -> bool:
         """If ``error`` means that ``url`` has the wrong scheme, switch to an untried address and return True."""
         if not is_wrong_scheme(error):
             return False
         self.skipped.add(url)
+        self._other_errors.pop(url, None)
         if self.skipped.issuperset(self._transport.urls):
             return False
         while self._transport.url in self.skipped:
             self._transport.fail_over()
         return True
 
-    def explain(self, error: AgentWorldError) -> AgentWorldError:
+    def explain(self, url: str, error: AgentWorldError) -> AgentWorldError:
         """Start a new round, and return the error to report for the last one.
 
         A wrong scheme is expected in a list with both schemes. The failure of another address, such as an untrusted
         certificate, says more.
         """
         self.skipped.clear()
-        if not is_wrong_scheme(error):
-            self._other_error = error
-        return self._other_error or error
+        if is_wrong_scheme(error):
+            return next(iter(self._other_errors.values()), error)
+        self._other_errors[url] = error
+        return error
 
     def is_retryable(self, error: AgentWorldError) -> bool:
         """Return whether to retry. While TLS is turned on or off, the gateways behind one address may differ."""

@@ -50,7 +50,9 @@ EXIT_CODES = {
 _EPILOG = (
     "Run `agentworld COMMAND --help` for the options of a command.\n\n"
     f"Exit codes: {', '.join(f'{code} {meaning}' for code, meaning in EXIT_CODES.items())}.\n\n"
-    "Set AGENTWORLD_GATEWAY to change the default of --gateway, and AGENTWORLD_DEBUG=1 to show tracebacks."
+    "Set AGENTWORLD_GATEWAY to change the default of --gateway, and AGENTWORLD_DEBUG=1 to show tracebacks.\n\n"
+    "For a world with access control, set AGENTWORLD_TOKEN, or AGENTWORLD_TOKEN_FILE to a file that holds the token."
+    " For a certificate from a private CA, set AGENTWORLD_CA_FILE."
 )
 
 
@@ -59,6 +61,14 @@ class Command(TyperCommand):
 
     The other long names are from earlier releases, and are still accepted.
     """
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command. If it has the option --gateway, first decide how it reaches a protected local world."""
+        if ctx.params.keys() & {"gateway", "gateways"}:
+            from agentworld_node.cli.owner_access import choose_access
+
+            choose_access(ctx)
+        return super().invoke(ctx)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the parts of the usage line after the command name, with optional arguments in brackets."""

@@ -16,6 +16,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.actions import PAYLOADS
 from agentworld_node.cli.options import DEFAULT_GATEWAY
+from agentworld_node.cli.owner_access import choose_access
 
 _TIMEOUT_SECONDS = 2.0
 _SAFE_WORD, _UNSAFE_CHARACTERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
@@ -27,10 +28,13 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
 
     After an action kind, these are its ``NAME=VALUE`` fields. Otherwise they are action kinds.
     """
-    params, current_word = context.params, incomplete
+    current_word = incomplete
+    parsed: Any = context
     if "COMP_CWORD" in os.environ:  # bash splits words at ":" and "=", and replaces only the last part.
         *earlier_words, current_word = _bash_words()
-        params = context.command.make_context("submit", earlier_words[2:], resilient_parsing=True).params
+        parsed = context.command.make_context("submit", earlier_words[2:], resilient_parsing=True)
+    choose_access(parsed)
+    params = parsed.params
     schemas = asyncio.run(_fetch_schemas(params.get("gateway") or DEFAULT_GATEWAY))
     words = params.get("words") or ()
     fixed_prefix = current_word.removesuffix(incomplete)

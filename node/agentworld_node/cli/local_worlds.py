@@ -91,7 +91,7 @@ def world_arguments(world_dir: Path) -> str:
 
 def local_worlds() -> list[LocalWorld]:
     """Return this user's worlds, both in the default location and in other directories that they were started from."""
-    return [world for world_dir in _candidate_dirs() if (world := local_world(world_dir)) is not None]
+    return [world for world_dir in candidate_dirs() if (world := local_world(world_dir)) is not None]
 
 
 def local_world(world_dir: Path) -> LocalWorld | None:
@@ -103,7 +103,7 @@ def local_world(world_dir: Path) -> LocalWorld | None:
     from agentworld_node.supervisor.world_dir import last_port
 
     record, port = find_supervisor(world_dir), last_port(world_dir, name)
-    last_gateway = "" if port is None else f"http://127.0.0.1:{port}"
+    last_gateway = "" if port is None else f"{_client_scheme(world_dir)}://127.0.0.1:{port}"
     return LocalWorld(name, world_dir, record is not None, last_gateway if record is None else record.gateway)
 
 
@@ -191,8 +191,10 @@ async def world_state_for_gateway(gateway: str) -> WorldState | None:
 
 def explain_unreachable(error: AgentWorldError) -> None:
     """Rewrite a "gateway unreachable" error in place with a local explanation, such as that the world is stopped."""
+    if error.reason:
+        return  # the cause is known, such as a certificate that is not trusted
     worlds = [world for world in local_worlds() if world.gateway]
-    url_match = re.search(r" (http://\S+:\d+)\b", error.message)
+    url_match = re.search(r" (https?://\S+:\d+)\b", error.message)
     port = loopback_port(url_match[1]) if url_match is not None else None
     for world in sorted(worlds, key=lambda world: not world.running):
         if port is not None and port == loopback_port(world.gateway):
@@ -202,7 +204,7 @@ def explain_unreachable(error: AgentWorldError) -> None:
                 error.message = f"the world {world.name} is running, but its gateway is not responding yet"
                 error.remedy = "try again in a few seconds, or run `agentworld status` to find the cause"
             return
-        node = _node_dir_for_port(port, world) if port is not None and world.running else None
+        node = node_dir_for_port(port, world.folder) if port is not None and world.running else None
         if node is not None:
             error.message = f"node {node.name} of the world {world.name} is not responding"
             error.remedy = f"run `agentworld status` to check whether it is running, and see its log at {node / 'log'}"
@@ -212,9 +214,9 @@ def explain_unreachable(error: AgentWorldError) -> None:
         error.remedy = f"{', '.join(running)}. Pass the address with --gateway, or set AGENTWORLD_GATEWAY"
 
 
-def _node_dir_for_port(port: int, world: LocalWorld) -> Path | None:
-    """Return the directory of the world's node whose HTTP server uses ``port``, or None."""
-    configs = (world.folder / "nodes").glob("*/config.json")
+def node_dir_for_port(port: int, world_dir: Path) -> Path | None:
+    """Return the directory of the world's node whose client port is ``port``, or None."""
+    configs = (world_dir / "nodes").glob("*/config.json")
     return next((file.parent for file in configs if str(_read_json_object(file).get("http_port")) == str(port)), None)
 
 
@@ -231,7 +233,7 @@ async def _fetch_state(world_dir: Path) -> WorldState | None:
         return None
 
 
-def _candidate_dirs() -> Iterator[Path]:
+def candidate_dirs() -> Iterator[Path]:
     """Yield the possible world directories: from AGENTWORLD_DATA, the default location and the index."""
     env_dir = os.environ.get(DATA_VARIABLE)
     indexed = [
@@ -256,6 +258,16 @@ def _world_name(world_dir: Path) -> str | None:
     except (OSError, ValueError, LookupError, TypeError, StopIteration):
         # A world with a genesis and keys exists even if its manifests are unreadable. ``up`` reports that error.
         return world_dir.name if (world_dir / "genesis.cbor").exists() and (world_dir / "keys").is_dir() else None
+
+
+def _client_scheme(world_dir: Path) -> str:
+    """Return the URL scheme of a world's client port, according to its stored manifests."""
+    try:
+        manifests = json.loads((world_dir / MANIFESTS_FILE).read_text())
+        has_tls = any(item["spec"]["gateway"]["tls"] for item in manifests if item["kind"] == "World")
+    except (OSError, ValueError, LookupError, TypeError):
+        return "http"
+    return "https" if has_tls else "http"
 
 
 def _index_file(world_dir: Path) -> Path:

@@ -17,6 +17,7 @@ from typing import Any
 import typer
 import yaml
 
+from agentworld_control.access_tokens import PREVIOUS_KEY
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.manifests.resources import GROUP, World
@@ -30,6 +31,7 @@ from agentworld_node.cli.local_worlds import (
     world_dir_by_name,
 )
 from agentworld_node.cli.output import errors
+from agentworld_node.supervisor.access_secrets import access_entries, save_access_secrets
 from agentworld_node.supervisor.manifests import ManifestSet, parse_documents, read_manifests
 from agentworld_node.supervisor.world_dir import WorldDir
 
@@ -147,7 +149,19 @@ def store_secrets(choice: WorldChoice) -> list[str]:
     """Store the Secrets that the selected World refers to, and return a notice for each one that is missing."""
     world_files, reading = WorldDir(choice.folder), choice.reading
     worlds = [item.resource for item in reading.manifests if isinstance(item.resource, World)]
-    return [line for world in worlds for line in world_files.save_secrets(reading.secrets, world.spec.node_entries)]
+    notices = []
+    for world in worlds:
+        entries = access_entries(world.spec)
+        notices += world_files.save_secrets(reading.secrets, world.spec.node_entries, keep=entries)
+        notices += world_files.missing_secrets(entry for entry in entries if entry.key != PREVIOUS_KEY)
+    return notices
+
+
+def store_access_secrets(choice: WorldChoice) -> None:
+    """Store the certificate and the tokens among the selected World's Secrets, and delete nothing."""
+    for item in choice.reading.manifests:
+        if isinstance(item.resource, World):
+            save_access_secrets(WorldDir(choice.folder), item.resource.spec, choice.reading.secrets)
 
 
 def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:

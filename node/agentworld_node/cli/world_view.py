@@ -182,6 +182,7 @@ def print_world(state: WorldState) -> None:
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
     if bucket_height := state.storage.bucket_height:
         console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}")
+    print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
     print_links(state.shared, qr_code=False)
@@ -192,6 +193,29 @@ def print_world(state: WorldState) -> None:
         console.print(f"[red]problem[/] {escape(problem)}")
     for note in (*state.notes, *state.describe_modules("Waiting"), *state.describe_modules("Progressing")):
         console.print(f"[yellow]note[/] {escape(note)}")
+
+
+def print_access(state: WorldState) -> None:
+    """Print the certificate and the tokens of a protected world. A token is shown as the place that holds it."""
+    access = state.access
+    if not access:
+        return
+    certificate = access.get("certificate")
+    if certificate is None:
+        tls = "off"
+    elif "notAfter" in certificate:
+        tls = f"Secret {certificate['secretName']}, valid until {certificate['notAfter']}"
+    else:
+        tls = f"Secret {certificate['secretName']}, no usable certificate"
+    pairs = [("TLS", tls), ("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
+    for token in access.get("tokens", ()):
+        parts = [token["role"], token.get("file") or f"Secret {token['secretName']}"]
+        if not token["accepted"]:
+            parts.append("not accepted")
+        if "previousExpiryTime" in token:
+            parts.append(f"previous value accepted until {token['previousExpiryTime']}")
+        pairs.append((f"token {token['name']}", ", ".join(parts)))
+    print_pairs("Access", pairs)
 
 
 def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
@@ -231,7 +255,12 @@ def _print_addresses(host: str | None) -> None:
 
 
 def observe_command(state: WorldState) -> str:
-    """Return the ``agentworld observe`` command line for a world, or an empty string if no node has an address yet."""
+    """Return the ``agentworld observe`` command line for a world, or an empty string if it would not work.
+
+    That is the case while no node has an address, and if the world admits only its own and listed peers.
+    """
+    if state.access.get("peers") == "Members":
+        return ""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
     answering = [node.node_id for node in state.nodes if node.phase in RESPONSIVE_PHASES]

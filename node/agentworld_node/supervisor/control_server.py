@@ -2,7 +2,7 @@
 
 It listens on a free loopback port. Every request needs a bearer token, which the supervisor writes with the URL to
 ``supervisor.json``, so only a user with read access to the world directory can control the world. The one exception is
-``/v1/time``, which the world's web page may call without the token.
+``/v1/time``, which the world's web page may call without the token unless the world has access control.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Protocol
 
 from aiohttp import web
 
+from agentworld_client.credentials import Endpoint
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
@@ -44,6 +45,10 @@ class Controllable(Protocol):
 
     async def share(self, request: ShareRequest) -> None:
         """Start, change or stop sharing the world with guests."""
+        ...
+
+    def gateway_endpoint(self) -> Endpoint:
+        """Return the endpoint at which the supervisor reaches the world's gateway."""
         ...
 
     def stop(self) -> None:
@@ -99,10 +104,14 @@ class ControlServer:
         Such a request needs no token, and is recognized by the gateway's URL in its Origin header. No other site can
         make a browser send that origin. Remote viewers of the page cannot send the request, because this server listens
         only on loopback.
+
+        A world with access control accepts no such request. Any local program can set an Origin header, and no client
+        role includes time control.
         """
-        if request.path != "/v1/time":
+        state = self._supervisor.state
+        if request.path != "/v1/time" or state.has_access_control:
             return False
-        gateway = self._supervisor.state.gateway.removesuffix(":80")
+        gateway = state.gateway.removesuffix(":443" if state.gateway.startswith("https:") else ":80")
         return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
 
     async def _add_cors_header(self, request: web.Request, response: web.StreamResponse) -> None:
@@ -117,7 +126,7 @@ class ControlServer:
                 "time control is not available in a shared world",
                 remedy="run `agentworld fork` to create a copy that you control",
             )
-        return web.json_response(await self._supervisor.time.change(body, self._supervisor.state.gateway))
+        return web.json_response(await self._supervisor.time.change(body, self._supervisor.gateway_endpoint()))
 
     async def _handle_world(self, _request: web.Request) -> web.Response:
         return web.json_response(dataclasses.asdict(self._supervisor.state))

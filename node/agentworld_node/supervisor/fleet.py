@@ -8,6 +8,7 @@ import sys
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
+from agentworld_client.credentials import Endpoint
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import NodeConfig
@@ -19,6 +20,7 @@ from agentworld_core.planning.topology import (
     remote_peer_entries,
 )
 from agentworld_node.network.interface import split_address
+from agentworld_node.supervisor.endpoints import find_endpoint, read_internal_port
 from agentworld_node.supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_node.supervisor.processes import NodeProcess, rotate_log, terminate_leftover
 from agentworld_node.supervisor.world_dir import WorldDir
@@ -50,6 +52,9 @@ class Fleet:
         self._processes: dict[str, NodeProcess] = {}
         self._started_with: dict[str, NodeConfig] = {}
         self._entry_node_id = ""
+        self._is_protected = False
+        self._has_tls = False
+        self._internal_ports: dict[str, int] = {}  # of the nodes that were started with protection
         self._remote_peers: list[dict[str, object]] = []
 
     @property
@@ -65,8 +70,27 @@ class Fleet:
     @property
     def gateway_url(self) -> str:
         """The URL at which clients reach the world, or "" before the nodes are configured."""
+        return self.client_url(self._entry_node_id)
+
+    @property
+    def protection(self) -> dict[str, bool]:
+        """Whether each started node has protection, and so enforces the access file, by node ID."""
+        return {node_id: node_id in self._internal_ports for node_id in self._processes}
+
+    def client_url(self, node_id: str) -> str:
+        """Return the URL of a node's client port, or "" if the node is not configured."""
+        config = self._configs.get(node_id)
+        if config is None:
+            return ""
+        is_still_open = node_id in self._processes and node_id not in self._internal_ports
+        scheme = "https" if self._has_tls and not is_still_open else "http"
+        return f"{scheme}://{LOOPBACK}:{config.http_port}"
+
+    def gateway_endpoint(self) -> Endpoint:
+        """Return the endpoint at which the supervisor reaches the node that serves ``gateway_url``."""
         config = self._configs.get(self._entry_node_id)
-        return "" if config is None else f"http://{LOOPBACK}:{config.http_port}"
+        port = self._entry_port if config is None else config.http_port
+        return find_endpoint(self._world_dir.folder, self._entry_node_id, client_port=port)
 
     def process(self, node_id: str) -> NodeProcess | None:
         """Return the managed process of a node, or None if the node has not been started or was stopped."""
@@ -78,8 +102,11 @@ class Fleet:
         return process is not None and process.started_recently and not process.last_error
 
     def is_outdated(self, node_id: str) -> bool:
-        """Return whether a node's configuration has changed since its process was started."""
-        return node_id in self._processes and self._configs[node_id] != self._started_with[node_id]
+        """Return whether a node's configuration or protection has changed since its process was started."""
+        if node_id not in self._processes:
+            return False
+        was_protected = node_id in self._internal_ports
+        return self._configs[node_id] != self._started_with[node_id] or was_protected != self._is_protected
 
     def log_file(self, node_id: str) -> Path:
         """Return the path of the file that receives a node's output."""
@@ -108,11 +135,15 @@ class Fleet:
         """
         if directory is not None:
             self._remote_peers = remote_peer_entries(topology, directory)
+        self._is_protected = topology.world.spec.is_protected
+        self._has_tls = topology.world.spec.gateway.tls is not None
         candidates = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
         port_holders = [name for name in candidates if name in self._processes and self._has_entry_port(name)]
         self._entry_node_id = (port_holders or candidates)[0]
         for node in nodes:
             self._configs[node.node_id] = self._assign_ports(self._build_config(topology, node))
+        for node_id in self._processes:  # recreates a deleted record, without which the node would be unreachable
+            self._world_dir.save_internal_port(node_id, self._internal_ports.get(node_id))
         self._world_dir.save_entry_port(self._entry_port)
         self._world_dir.save_settings(build_node_settings(topology))
         self._save()
@@ -130,6 +161,10 @@ class Fleet:
         for node_id in missing:
             self._start(node_id)
         stale = [node_id for node_id in sorted(wanted_ids) if self.is_outdated(node_id)]
+        if self._is_protected:
+            # Gateways and observers come first. They serve the clients, and a validator that accepts only members would
+            # reject them until they have the internal key.
+            stale.sort(key=lambda node_id: node_id in self.validators)
         if (
             self._entry_node_id in wanted_ids
             and not self._has_entry_port(self._entry_node_id)
@@ -194,6 +229,7 @@ class Fleet:
         others = [other for other in self.configs if other.node_id != config.node_id]
         # The ports of stopped nodes stay reserved. Otherwise, requests for such a node would reach another one.
         taken = {0, self._entry_port, *(port for other in others for port in (other.http_port, other.p2p_port))}
+        taken.update(self._internal_ports.values())
 
         def keep_or_replace(port: int) -> int:
             return port if port not in taken and is_free(port) else free_port()
@@ -205,16 +241,36 @@ class Fleet:
             p2p_port=config.p2p_port if config.announce else keep_or_replace(config.p2p_port),
         )
 
-    def _prepare(self, node_id: str) -> None:
-        """Prepare a node for a start: give it new ports if another program has taken its previous ones.
+    def _choose_internal_port(self, node_id: str) -> int:
+        """Return a node's previous internal port if it is free, so that running commands reconnect, or a new one."""
+        taken = {port for config in self.configs for port in (config.http_port, config.p2p_port)}
+        taken.update(port for other, port in self._internal_ports.items() if other != node_id)
+        previous = read_internal_port(self._world_dir.folder, node_id)
+        if previous is not None and previous.port not in taken and is_free(previous.port):
+            return previous.port
+        port = free_port()
+        while port in taken:
+            port = free_port()
+        return port
 
-        The configuration that it starts with is remembered, so that ``is_outdated`` can detect later changes.
+    def _prepare(self, node_id: str) -> Sequence[str]:
+        """Prepare a node for a start, and return the options that protect it if the world is protected.
+
+        The node gets new ports if another program has taken its previous ones. The configuration that it starts with is
+        remembered, so that ``is_outdated`` can detect later changes.
         """
         config = self._assign_ports(self._configs[node_id])
         if config != self._configs[node_id]:
             self._configs[node_id] = config
             self._save()
         self._started_with[node_id] = config
+        if not self._is_protected:
+            self._internal_ports.pop(node_id, None)
+            self._world_dir.save_internal_port(node_id, None)
+            return ()
+        port = self._internal_ports[node_id] = self._choose_internal_port(node_id)
+        self._world_dir.save_internal_port(node_id, port)
+        return ("--access-file", str(self._world_dir.access_file), "--internal-port", str(port))
 
     def _start(self, node_id: str) -> None:
         folder = self._world_dir.node_folder(node_id)
@@ -225,6 +281,8 @@ class Fleet:
             prepare=lambda: self._prepare(node_id),
         )
         self._started_with[node_id] = self._configs[node_id]
+        if self._is_protected:
+            self._internal_ports[node_id] = self._choose_internal_port(node_id)
         self._processes[node_id] = process
         process.start()
 
@@ -232,6 +290,7 @@ class Fleet:
         await asyncio.gather(*(self._processes[node_id].stop() for node_id in node_ids))
         for node_id in node_ids:
             del self._processes[node_id]
+            self._internal_ports.pop(node_id, None)
 
     def _save(self) -> None:
         self._world_dir.save_node_configs(self.configs, self._remote_peers)

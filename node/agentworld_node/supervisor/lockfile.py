@@ -180,7 +180,7 @@ def open_locks() -> Iterator[tuple[int, str]]:
 def orphaned_supervisors(folder: Path) -> list[int]:
     """Return the process IDs of the supervisors that still run although their directory at this path was deleted.
 
-    Such a supervisor also exits by itself once it notices.
+    Such a supervisor also exits automatically once it notices.
     """
     deleted_path = f"{folder.resolve() / LOCK_FILE}{_DELETED_SUFFIX}"
     return sorted({pid for pid, path in open_locks() if path == deleted_path and pid != os.getpid()})

@@ -23,6 +23,7 @@ from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, W
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
+from agentworld_node.supervisor.access_secrets import access_entries
 from agentworld_node.supervisor.source_dirs import read_source_dir
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
@@ -259,7 +260,8 @@ def _extract_secrets(
     Return the entries, keyed by the name of the file from which nodes read each, and the remaining objects. Errors are
     appended to ``complaints``.
     """
-    needed = [secret for world in worlds for secret in world.spec.secrets]
+    for_access = [entry for world in worlds for entry in access_entries(world.spec)]
+    needed = [*(secret for world in worlds for secret in world.spec.secrets), *for_access]
     contents, others = {}, []
     for source, document in foreign:
         referenced = [item for item in needed if _name_of(document) == f"Secret {item.name}"]
@@ -270,6 +272,8 @@ def _extract_secrets(
             error.value = None  # never show a secret value in an error message
             complaints.append(Complaint(source, _name_of(document), error))
             continue
+        # An entry that was removed from the Secret must overwrite the stored one, because its removal revokes a token.
+        contents.update({item.file_name: b"" for item in referenced if item in for_access})
         contents.update({item.file_name: entries[item.key] for item in referenced if item.key in entries})
         if bundles:
             contents[CA_BUNDLE_FILE] = bundles[0].encode()
@@ -304,6 +308,8 @@ def _extract_config_maps(
 def _describe_ignored(document: Mapping[str, Any]) -> str:
     if document.get("kind") == "ConfigMap":
         return f"{_name_of(document)} has no effect, because no World or WorldModule in these manifests refers to it"
+    if document.get("kind") == "Secret":
+        return f"{_name_of(document)} has no effect, because no World in these manifests refers to it"
     return f"{_name_of(document)} is not an agent-world resource and has no effect outside Kubernetes"
 
 

@@ -16,6 +16,7 @@ import logging
 import shlex
 from collections.abc import Callable, Mapping
 from typing import cast
+from urllib.parse import urlsplit
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
@@ -30,6 +31,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.endpoints import find_endpoint
 from agentworld_node.supervisor.manifests import LoadedManifest
 from agentworld_node.supervisor.module_store import ModuleStore
 from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState, build_module_state
@@ -172,20 +174,22 @@ class ModuleDeployer:
             return Blocked(reasons.HIBERNATED, "the World is hibernated; set spec.hibernated to false to continue")
         if declared.world.spec.paused:
             return Blocked(reasons.PAUSED, "the World is paused; set spec.paused to false to continue")
-        url = next((node.url for node in world.nodes if node.phase == "Voting"), None)
-        if url is None or world.phase != "Running":
+        node = next((node for node in world.nodes if node.phase == "Voting"), None)
+        if node is None or world.phase != "Running":
             return Blocked(reasons.DEPLOYING, "waiting for the world to have a quorum")
         signers = governance_signers(self._world_dir, declared.topology())
         stored = self._store.record(module_id).checkpoint
+        endpoint = find_endpoint(self._world_dir.folder, node.node_id, client_port=urlsplit(node.url).port or 0)
+        client = GatewayClient(endpoint.url, credentials=endpoint.credentials)
         try:
-            async with asyncio.timeout(STEP_TIMEOUT_SECONDS), GatewayClient(url) as client:
+            async with asyncio.timeout(STEP_TIMEOUT_SECONDS), client:
                 if module is None:
                     return await deactivate_module(client, module_id, signers=signers, checkpoint=stored, save=save)
                 return await deploy_module(
                     client, module, signers=signers, manual=manual, revision=revision, checkpoint=stored, save=save
                 )
         except TimeoutError:
-            return Blocked(reasons.DEPLOYING, f"retrying, because {url} did not commit the change in time")
+            return Blocked(reasons.DEPLOYING, f"retrying, because {node.url} did not commit the change in time")
         except AgentWorldError as error:
             return Blocked(reasons.DEPLOYING, f"retrying after an error: {error}")
 

@@ -41,10 +41,13 @@ _PERMANENT_ERRORS = re.compile(r"error \((newer_format|votes_missing)\)")
 class NodeProcess:
     """Runs one node as a child process, and restarts it with exponential backoff until ``stop`` is called.
 
-    ``prepare`` is called before each start. ``last_error`` describes the most recent exit or failed start.
+    ``prepare`` is called before each start, and may return options to append to ``command``. ``last_error`` describes
+    the most recent exit or failed start.
     """
 
-    def __init__(self, node_id: str, folder: Path, *, command: Sequence[str], prepare: Callable[[], None]):
+    def __init__(
+        self, node_id: str, folder: Path, *, command: Sequence[str], prepare: Callable[[], Sequence[str] | None]
+    ):
         self.node_id = node_id
         self.log_file = folder / "log"
         self._pid_file = folder / "pid"
@@ -127,10 +130,11 @@ class NodeProcess:
 
     async def _run_once(self) -> int:
         """Start the node process, wait until it exits, and return its exit code (negative for a signal)."""
-        self._prepare()
+        options = self._prepare() or ()
         with self.log_file.open("ab") as output:
             process = self._process = await asyncio.create_subprocess_exec(
                 *self._command,
+                *options,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -10,16 +10,21 @@ successor continues from the files in the world directory and the statuses of th
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from agentworld_client.clock_skew import ClockSkew
 from agentworld_client.startup import round_progress
 from agentworld_client.status import NodeStatus, height_to_have, reached_height
 from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_control import conditions as reasons
+from agentworld_control.access import AccessPlan, Revisions
+from agentworld_control.access_status import access_conditions
+from agentworld_control.conditions import Condition
 from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.restore.key_backup import seal, strip_to_manifest
@@ -39,6 +44,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule
 from agentworld_core.planning.rollout import wait_for_other_parties
 from agentworld_core.planning.topology import NodePlan, Topology
+from agentworld_node.supervisor.access_store import AccessStore
 from agentworld_node.supervisor.backend import LocalBackend
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.fleet import Fleet
@@ -89,6 +95,9 @@ class ReconcileResult:
     faults: tuple[Fault, ...]
     acted: bool
     """Whether the reconcile changed processes or members, or postponed a restart, so another should follow soon."""
+    access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    """The certificate and tokens of a protected world, as ``WorldState.access`` describes them."""
+    access_conditions: tuple[Condition, ...] = ()
 
 
 class WorldReconciler:
@@ -102,6 +111,7 @@ class WorldReconciler:
         self._world_dir = world_dir
         self._fleet = fleet
         self._poller = poller
+        self._access = AccessStore(world_dir)
         self._membership = MembershipResult()
         self._genesis_hash = ""
         self._reached_height = world_dir.reached()
@@ -143,7 +153,9 @@ class WorldReconciler:
 
     async def run_once(self) -> ReconcileResult:
         """Bring the world one step closer to its manifests, and return the input of its status."""
-        # 1. Plan the nodes, and create their missing keys and network identities.
+        # 1. Write the access policy first, so that no slow or failing step delays the revocation of a token. Then plan
+        # the nodes, and create their missing keys and network identities.
+        access_plan = self.update_access()
         topology = self.declared.topology(self._fleet.validators)
         spec = topology.world.spec
         self._ensure_keys_and_identities(topology)
@@ -167,7 +179,36 @@ class WorldReconciler:
 
         # 5. Write the configurations and the key backup, and start, stop and restart the processes.
         has_process_changes = await self._reconcile_processes(observed)
-        return ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
+        result = ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
+        if access_plan is None:
+            return result
+        conditions = access_conditions(spec, access_plan, self._access_revisions(), now_ms=observed.now_ms)
+        return dataclasses.replace(
+            result, access=self.describe_access(access_plan), access_conditions=tuple(conditions)
+        )
+
+    def update_access(self) -> AccessPlan | None:
+        """Write the access policy and return its plan, or return None if neither the World nor a node is protected."""
+        world, protection = self.declared.world, self._fleet.protection
+        if not world.spec.is_protected and not any(protection.values()):
+            self._access.delete()
+            return None
+        followers = [node_id for node_id in protection if node_id not in self._fleet.validators]
+        may_close_peers = all(protection[node_id] for node_id in followers)
+        return self._access.update(world, self._access_revisions(), may_close_peers=may_close_peers, now_ms=unix_ms())
+
+    def describe_access(self, plan: AccessPlan | None) -> dict[str, Any]:
+        """Return the certificate and tokens of a plan from ``update_access``, for the status of the world."""
+        return {} if plan is None else self._access.describe(self.declared.world, plan)
+
+    def _access_revisions(self) -> Revisions:
+        """Return the revision of the access policy that each started node enforces, according to the latest poll."""
+        reported = {status.node_id: status.access_revision for status in self._poller.reachable()}
+        # A node that was just restarted with protection has so far reported only the empty revision of its old process.
+        return {
+            node_id: (reported.get(node_id) or None) if is_protected else ""
+            for node_id, is_protected in self._fleet.protection.items()
+        }
 
     def _assemble(
         self, observation: Observation, membership: MembershipResult, *, missing_secrets: tuple[str, ...], reached: int

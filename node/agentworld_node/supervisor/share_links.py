@@ -17,6 +17,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from pathlib import Path
 
+from agentworld_client.credentials import Endpoint
 from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import reason_of, system_refused
 from agentworld_core.dataclass import dataclass
@@ -45,7 +46,7 @@ class ShareRequest:
 class ShareLinks:
     """Starts and stops a world's share proxy, and stores the secrets and address of its share links."""
 
-    def __init__(self, folder: Path, gateway: Callable[[], str]):
+    def __init__(self, folder: Path, gateway: Callable[[], Endpoint]):
         self._folder, self._file, self._gateway = folder, folder / "share.json", gateway
         self._proxy: ShareProxy | None = None
         self._active_settings: dict[str, str] = {}

@@ -1,13 +1,15 @@
 """The share proxy: a reverse proxy in the supervisor that forwards guests' requests to the world's gateway.
 
 The gateway itself listens only on loopback. Every request needs the secret of a share link, either in its path or in a
-cookie, and only an allowlist of paths is forwarded. No client is trusted because of its IP address, so putting another
-proxy in front of this one does not bypass the check.
+cookie. No client is trusted because of its IP address, so putting another proxy in front of this one does not bypass
+the check.
+
+The proxy does not decide which routes a guest may use. It forwards each request with the role of its link as a limit,
+and the gateway's guard applies that role as it applies the role of a token.
 """
 
 from __future__ import annotations
 
-import hmac
 import re
 import socket
 import ssl
@@ -17,6 +19,9 @@ from collections.abc import Callable, Mapping
 import aiohttp
 from aiohttp import web
 
+from agentworld_client.credentials import Endpoint
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, Role, TokenGrant, token_digest
 from agentworld_core.errors import NotAvailable, Unauthorized
 from agentworld_node.api.connections import (
     READ_BUFFER_BYTES,
@@ -46,11 +51,8 @@ YEAR_SECONDS = 365 * 24 * 3600
 UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
-# The paths that every guest may read.
-_READABLE_PATHS = re.compile(
-    r"/|/page/[^/]+|/openapi\.json|/v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis"
-    r"|head|revocations|state|status|time|timeline|writer)(/.*)?"
-)
+_LINK_ROLES = {"look": Role.READ, "play": Role.SUBMIT}
+# Authorization and the role limit must never be listed, because the proxy sets them itself.
 _FORWARDED_HEADERS = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
 _NOT_INVITED_PAGE = """<!doctype html>
 <meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
@@ -61,11 +63,15 @@ class ShareProxy:
     """A reverse proxy that gives guests with a valid share link restricted access to the world's gateway.
 
     ``secrets`` has two entries: ``look`` allows reading, and ``play`` also allows submitting actions. ``gateway``
-    returns the gateway's current URL.
+    returns the gateway's current endpoint.
     """
 
-    def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], str]):
-        self._secrets, self._gateway = secrets, gateway
+    def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], Endpoint]):
+        grants = [
+            TokenGrant(name=name, role=_LINK_ROLES[name].value, digest=token_digest(secret))
+            for name, secret in secrets.items()
+        ]
+        self._links, self._gateway = ClientRules(tokens=tuple(grants)), gateway
         self._cookie_name = ""
         self._limits, readers = ApiLimits(), StalledReaderMonitor()
         connector = aiohttp.TCPConnector(
@@ -99,18 +105,14 @@ class ShareProxy:
         await self._session.close()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        """Check the secret in a guest's link or cookie, and forward the request if that secret permits it."""
+        """Check the secret in a guest's link or cookie, and forward the request if that secret is valid."""
         link = _LINK.fullmatch(request.rel_url.raw_path)
         secret = link["secret"] if link else request.cookies.get(self._cookie_name, "")
         path = (link["path"] or "/") if link else request.rel_url.raw_path
-        presented = secret.encode(errors="replace")
-        permission = next(
-            (name for name, expected in self._secrets.items() if hmac.compare_digest(presented, expected.encode())),
-            None,
-        )
-        if permission is None and path == "/":
+        grant = self._links.find_grant(secret, now_ms=unix_ms())
+        if grant is None and path == "/":
             return web.Response(text=_NOT_INVITED_PAGE, content_type="text/html", status=403)
-        if permission is None:
+        if grant is None:
             raise Unauthorized(
                 "a valid invitation link is required to access this world", remedy="ask the host for a new link"
             )
@@ -121,32 +123,26 @@ class ShareProxy:
                 self._cookie_name, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax"
             )
             return response
-        if (request.method, path) == ("POST", "/v1/actions"):
-            if permission != "play":
-                raise Unauthorized("this link only allows watching", remedy="ask the host for the link to play")
-        elif request.method not in ("GET", "HEAD") or not _READABLE_PATHS.fullmatch(path):
-            raise Unauthorized(
-                "is not available to guests",
-                field="path",
-                value=path,
-                remedy="send the request from the machine that runs the world",
-            )
-        return await self._forward(request, path, permission)
+        return await self._forward(request, path, grant.role)
 
-    async def _forward(self, request: web.Request, path: str, permission: str) -> web.StreamResponse:
+    async def _forward(self, request: web.Request, path: str, role: str) -> web.StreamResponse:
         """Forward a request to the gateway, and stream the response back within the connection's memory budget."""
-        # Forward the raw path. Decoding or normalizing it could produce a different path from the one that was allowed.
-        url = type(request.rel_url)(f"{self._gateway()}{path}?{request.rel_url.raw_query_string}", encoded=True)
-        headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers} | {
-            "Via": "1.1 door"
-        }
         body = await self._limits.body(request) if request.method == "POST" else None
-        response = web.StreamResponse()
+        gateway = self._gateway()
+        # Forward the raw path, so that the gateway routes the request exactly as the guest has sent it.
+        url = type(request.rel_url)(f"{gateway.url}{path}?{request.rel_url.raw_query_string}", encoded=True)
+        headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
+        headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: role}
+        if gateway.credentials.token:
+            headers["Authorization"] = f"Bearer {gateway.credentials.token}"
+        response, tls = web.StreamResponse(), gateway.credentials.tls or True
         try:
-            async with self._session.request(request.method, url, headers=headers, data=body) as upstream:
+            async with self._session.request(
+                request.method, url, headers=headers, data=body, ssl=tls, allow_redirects=False
+            ) as upstream:
                 response.set_status(upstream.status)
                 response.headers.update(upstream.headers)
-                response.headers.update({"Agentworld-May": permission, "Cache-Control": "no-store"})
+                response.headers["Cache-Control"] = "no-store"
                 response.headers.popall("Transfer-Encoding", None)
                 await response.prepare(request)
                 account = connection_of(request).account

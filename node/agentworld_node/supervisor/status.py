@@ -184,6 +184,20 @@ class WorldState:
     party: str = ""
     others: tuple[MemberState, ...] = ()
     modules: tuple[ModuleState, ...] = ()
+    access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    """For a protected world, its ``status.access`` as on Kubernetes. Each token also has the ``file`` that holds it."""
+
+    @property
+    def access_problems(self) -> list[str]:
+        """The ``problems`` that concern the world's certificate and tokens."""
+        kinds = (reasons.ACCESS_APPLIED, reasons.CERTIFICATE_VALID)
+        prefixes = tuple(f"{row['reason']}: " for row in self.conditions if row["type"] in kinds)
+        return [problem for problem in self.problems if problem.startswith(prefixes)]
+
+    @property
+    def has_access_control(self) -> bool:
+        """Whether the World sets ``gateway.access``, so that the role of a client depends on its token."""
+        return "anonymous" in self.access
 
     def describe_modules(self, phase: str) -> list[str]:
         """Return the reason and message of each module that is in this phase."""

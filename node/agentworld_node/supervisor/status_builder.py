@@ -14,7 +14,7 @@ from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
 from agentworld_client.util.clock import format_utc
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE, serialize_conditions, true
+from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
@@ -22,7 +22,6 @@ from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_node.supervisor.fleet import Fleet
-from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.processes import NodeProcess
 from agentworld_node.supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
@@ -54,6 +53,7 @@ _WARNING_REASONS = (
     reasons.STATE_NEARLY_FULL,
     reasons.BEAT_POSTPONED,
 )
+_ACCESS_WARNING_REASONS = (reasons.ACCESS_PENDING, reasons.NODES_UNREACHABLE, reasons.CERTIFICATE_EXPIRING_SOON)
 
 
 def build_status(
@@ -67,7 +67,8 @@ def build_status(
     spec, directory, pending = observed.topology.world.spec, observed.directory, observed.membership.pending
     nodes = tuple(_node_state(node, observed, fleet, poller) for node in observed.topology.nodes)
     crash_faults = [(reasons.NODE_CRASHING, f"{node.node_id} {node.message}") for node in nodes if node.stuck]
-    state = with_findings(base, observed, faults=(*result.faults, *other_faults, *crash_faults))
+    faults = (*result.faults, *other_faults, *crash_faults)
+    state = with_findings(base, observed, faults=faults, access=result.access_conditions)
     newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocation_states(observed))
     storage = observed.storage
@@ -103,26 +104,33 @@ def build_status(
         stalled=progress is not None and progress.stalled,
         progress="" if progress is None else progress.message,
         storage=storage,
+        access=result.access,
     )
 
 
-def with_findings(base: WorldState, observed: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
+def with_findings(
+    base: WorldState, observed: ObservedLocalWorld, *, faults: Sequence[Fault] = (), access: Sequence[Condition] = ()
+) -> WorldState:
     """Run the health checks, and return the status ``base`` updated with their findings.
 
     This replaces its conditions, its deadlines for pending operations, and its problems and notes for the user.
-    ``faults`` are additional (reason, message) pairs for the Degraded condition.
+    ``faults`` are additional (reason, message) pairs for the Degraded condition. ``access`` are the conditions of a
+    protected world.
     """
     previous = {row["type"]: row for row in base.conditions}
     findings = evaluate_health(observed, previous, found=[true(reasons.DEGRADED, *fault) for fault in faults])
     deadlines = check_deadlines(observed, findings, base.waits)
     findings += deadlines.overdue
     problems = [item for item in findings if item.type == reasons.DEGRADED and item.reason not in _WARNING_REASONS]
+    conditions = [*merge_findings(findings), *access]
+    findings += [item for item in access if item.status != TRUE]
+    problems += [item for item in access if item.status != TRUE and item.reason not in _ACCESS_WARNING_REASONS]
     without_note = [*_REASONS_WITHOUT_NOTE, *(item.reason for item in problems)]
     if any(item.reason == reasons.QUORUM_LOST for item in findings):
         without_note += [NO_QUORUM, reasons.OTHERS_AWAY]  # they would name the same validators again
     return dataclasses.replace(
         base,
-        conditions=tuple(serialize_conditions(merge_findings(findings), previous, now_ms=observed.now_ms)),
+        conditions=tuple(serialize_conditions(conditions, previous, now_ms=observed.now_ms)),
         waits=deadlines.waits,
         problems=tuple(f"{item.reason}: {item.message}" for item in problems),
         notes=tuple(
@@ -147,7 +155,6 @@ def _world_phase(observed: ObservedLocalWorld, state: WorldState) -> str:
 def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poller: StatusPoller) -> NodeState:
     status = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
     process = fleet.process(node.node_id)
-    config = next((config for config in fleet.configs if config.node_id == node.node_id), None)
     phase, message = _node_phase(node, observed, fleet, status, startup=poller.startups.get(node.node_id))
     return NodeState(
         name=node.name,
@@ -156,7 +163,7 @@ def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poll
         phase=phase,
         pid=None if process is None else process.pid,
         restarts=0 if process is None else max(0, process.starts - 1),
-        url="" if config is None else f"http://{LOOPBACK}:{config.http_port}",
+        url=fleet.client_url(node.node_id),
         height=status.head.height,
         lag=status.lag,
         state_root=status.head.state_root,
@@ -297,6 +304,8 @@ def _wait_text(wait: Wait) -> str:
 def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
     """Return whether the world has converged on its manifests, apart from waits that only need time to pass."""
     observed = result.observed
+    if any(item.type == reasons.ACCESS_APPLIED and item.status != TRUE for item in result.access_conditions):
+        return False
     if observed.topology.world.spec.paused or observed.topology.world.spec.hibernated:
         return all(node.phase in _STEADY_PHASES for node in nodes)
     plan, pending = observed.membership.plan, observed.membership.pending

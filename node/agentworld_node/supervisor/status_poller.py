@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 
 import aiohttp
 
@@ -12,19 +13,20 @@ from agentworld_client.startup import Startup
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_node.supervisor.ports import LOOPBACK
+from agentworld_node.supervisor.endpoints import find_endpoint
 
 REQUEST_SECONDS = 3.0
 
 
 class StatusPoller:
-    """Polls all local nodes concurrently and keeps their latest statuses.
+    """Polls all nodes of the world directory ``folder`` concurrently, and keeps their latest statuses.
 
     ``reports`` has the last known status of every node, even of one that no longer responds. ``answered`` holds the IDs
     of the nodes that responded to the latest poll.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, folder: Path):
+        self._folder = folder
         self.reports: dict[str, NodeStatus] = {}
         self.answered: frozenset[str] = frozenset()
         self.startups: dict[str, Startup] = {}
@@ -59,8 +61,14 @@ class StatusPoller:
         """Return an API client, without retries, for a node that was included in the latest poll."""
         if self._session is None:
             self._session = aiohttp.ClientSession()  # created lazily, because it needs a running event loop
-        url = f"http://{LOOPBACK}:{self._ports[node_id]}"
-        return GatewayClient(url, patience=0.0, request_timeout=REQUEST_SECONDS, session=self._session)
+        endpoint = find_endpoint(self._folder, node_id, client_port=self._ports[node_id])
+        return GatewayClient(
+            endpoint.url,
+            patience=0.0,
+            request_timeout=REQUEST_SECONDS,
+            session=self._session,
+            credentials=endpoint.credentials,
+        )
 
     async def close(self) -> None:
         """Close the connections to all nodes."""

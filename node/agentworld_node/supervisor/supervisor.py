@@ -17,10 +17,11 @@ import logging
 import os
 import shlex
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 
+from agentworld_client.credentials import Endpoint
 from agentworld_client.governance import subscription_warnings
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
@@ -29,7 +30,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import serialize_conditions, true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
 from agentworld_core.membership.directory import is_shared
@@ -39,6 +40,7 @@ from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, 
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.revocations import plan_revocations
 from agentworld_core.planning.topology import Topology
+from agentworld_node.supervisor.access_secrets import save_access_secrets
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
@@ -97,7 +99,7 @@ class Supervisor:
         self._on_state = on_state
         self._stopping = asyncio.Event()
         self._wake = asyncio.Event()
-        self._poller = StatusPoller()
+        self._poller = StatusPoller(self._world_dir.folder)
         self._declared = DesiredState(())
         self._modules = ModuleDeployer(self._world_dir, lambda: self._declared)
         self._directory: Directory | None = None
@@ -105,8 +107,15 @@ class Supervisor:
         self._copy_warnings: list[str] = []
         self._next_copy_check_at = 0.0
         self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._world_dir.folder))
-        self._share_links = ShareLinks(self._world_dir.folder, lambda: self.state.gateway)
+        self._fleet: Fleet | None = None
+        self._share_links = ShareLinks(self._world_dir.folder, self.gateway_endpoint)
         self._share_lock = asyncio.Lock()
+
+    def gateway_endpoint(self) -> Endpoint:
+        """Return the endpoint at which the supervisor reaches the gateway. Raise NotAvailable before ``run``."""
+        if self._fleet is None:
+            raise NotAvailable("the world has not started yet", remedy="try again in a few seconds")
+        return self._fleet.gateway_endpoint()
 
     async def share(self, request: ShareRequest) -> None:
         """Start, change or stop sharing the world with guests, and put the current share links into ``state``."""
@@ -126,14 +135,15 @@ class Supervisor:
         manifests: Sequence[LoadedManifest],
         *,
         config_maps: Sequence[ConfigMap] = (),
+        secrets: Mapping[str, bytes] | None = None,
         ready: Callable[[ApplyResult], None] = lambda _applied: None,
         share: ShareRequest | None = None,
     ) -> None:
         """Apply the manifests and run the world until ``stop`` is called and all of its processes have exited.
 
         Raise an AgentWorldError, before any node starts, if the world cannot run. ``config_maps`` may contain the
-        modules of a new world's genesis. ``ready`` is called once, when the world has its genesis and its processes are
-        about to start.
+        modules of a new world's genesis. ``secrets`` may contain its certificate and tokens, as in ``ManifestSet``.
+        ``ready`` is called once, when the world has its genesis and its processes are about to start.
         """
         # A previous supervisor may still be running although its directory at this path was deleted. It must exit
         # first, because its nodes occupy the ports.
@@ -146,7 +156,7 @@ class Supervisor:
             remove_record(self._world_dir.folder)
             self._declared, outcomes = self._merge(manifests)
             modules = self._genesis_modules(self._declared, config_maps)
-            fleet = self._create_fleet(self._declared)
+            fleet = self._fleet = self._create_fleet(self._declared)
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
             fleet.check_entry_port()
@@ -154,6 +164,7 @@ class Supervisor:
                 self._modules.forget_undeclared()  # A lost manifest must not deactivate its module.
             self._world_dir.save_manifests(self._declared.manifests())
             await self._ensure_shared_genesis(self._declared.topology())
+            save_access_secrets(self._world_dir, self._declared.world.spec, secrets or {})
             reconciler = WorldReconciler(self._world_dir, fleet, self._poller, self._declared)
             genesis = reconciler.initialize(modules)
             if isinstance(genesis, Draft):
@@ -167,6 +178,7 @@ class Supervisor:
                 world_id=genesis.world_id,
                 genesis_hash=genesis_hash(genesis),
                 gateway=fleet.gateway_url,
+                access=reconciler.describe_access(reconciler.update_access()),
             )
             if share is not None:
                 await self.share(share)

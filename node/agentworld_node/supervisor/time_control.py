@@ -11,6 +11,7 @@ import dataclasses
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.credentials import Endpoint
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.os_errors import system_refused
@@ -57,8 +58,8 @@ class TimeController:
         """Delete the time control file."""
         self._file.unlink(missing_ok=True)
 
-    async def change(self, request: object, gateway: str) -> dict[str, Any]:
-        """Apply a time control request, and return the resulting time state as the gateway at this URL reports it.
+    async def change(self, request: object, gateway: Endpoint) -> dict[str, Any]:
+        """Apply a time control request, and return the resulting time state as this gateway reports it.
 
         The request is ``{"do": "pause" | "step" | "run", "speed": N}``, and both keys are optional. Raise InvalidField
         for any other request, and TimedOut if the beat of a step does not happen.
@@ -68,7 +69,7 @@ class TimeController:
         for name, allowed in (("do", COMMANDS), ("speed", SPEEDS)):
             if name in request and (request[name] not in allowed or type(request[name]) is not type(allowed[0])):
                 raise InvalidField(f"must be one of {', '.join(map(str, allowed))}", field=name, value=request[name])
-        async with self._lock, GatewayClient(gateway) as client:
+        async with self._lock, GatewayClient(gateway.url, credentials=gateway.credentials) as client:
             paused = self._state.paused
             if "do" in request:
                 paused = request["do"] in ("pause", "step")

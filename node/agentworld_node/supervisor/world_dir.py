@@ -14,7 +14,9 @@
     settings.json                 the settings that all nodes reload while they run
     time.json                     whether the world is paused, and its speed
     share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
-    secrets/                      the entries of Secrets that the nodes need, readable only by the owner
+    secrets/                      the entries of the Secrets that the World refers to, readable only by the owner
+    access/                       for a protected world: its access policy, internal key and token rotations
+    tokens/<name>                 the current value of each generated token
     keys/<key>/                   a MembershipKey: a private key g<n>.pem per generation, and metadata in ring.json
     keys/identities/              a backup copy of each node's network identity
     revocations/<key id>.cbor     signed revocations
@@ -23,6 +25,7 @@
     renewal.cbor                  the draft that gives a restored world new validator keys, until it is fully signed
     unsigned/                     drafts that are waiting for signatures, where all signers can find them
     nodes/<node>/config.json      the node's startup configuration
+    nodes/<node>/internal.json    its internal port, if it was started as a node of a protected world
     nodes/<node>/identity.pem     its network identity
     nodes/<node>/keys/            its key directory: g<n>.pem, and the ID of its signing key in the file "active"
     nodes/<node>/data/            its data directory, with its blocks and the record of its votes
@@ -48,6 +51,7 @@ from agentworld_client import keys as key_files
 from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
 from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
+from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.ids import peer_id_of
@@ -67,6 +71,7 @@ from agentworld_core.planning.node_config import (
 )
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
+from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_PORT_FILE, InternalPort
 from agentworld_node.supervisor.files import check_link_support, locked, write_file
 
 log = logging.getLogger(__name__)
@@ -92,6 +97,7 @@ class WorldDir:
         self.peers_file = self.folder / PEERS_FILE
         self.settings_file = self.folder / SETTINGS_FILE
         self.secrets_folder = self.folder / "secrets"
+        self.access_file = self.folder / ACCESS_DIR / ACCESS_FILE
         self._signer_cache: dict[bytes, Ed25519Signer] = {}
         self._genesis_cache: tuple[bytes, Genesis] | None = None
 
@@ -486,6 +492,15 @@ class WorldDir:
             peers.append(row)
         self._write_json(self.peers_file, [*peers, *remote_peers])
 
+    def save_internal_port(self, node_id: str, port: int | None) -> None:
+        """Record the internal port that a node is started with, or that it has none."""
+        path = self.node_folder(node_id) / INTERNAL_PORT_FILE
+        if port is None:
+            path.unlink(missing_ok=True)
+            return
+        record = InternalPort(port=port, peer_id=peer_id_of(self.identity(node_id).public_key))
+        self._write_json(path, dataclasses.asdict(record))
+
     def save_entry_port(self, port: int) -> None:
         """Store the port at which clients reach the world, so that ``last_port`` can return it later."""
         self._write_json(self.folder / _GATEWAY_FILE, {"port": port})
@@ -538,13 +553,15 @@ class WorldDir:
         stored = self.read(self.settings_file, lambda data: NodeSettings.from_dict(json.loads(data)))
         return NodeSettings() if stored is None else stored
 
-    def save_secrets(self, contents: Mapping[str, bytes], secrets: Collection[SecretEntry]) -> list[str]:
+    def save_secrets(
+        self, contents: Mapping[str, bytes], secrets: Collection[SecretEntry], *, keep: Collection[SecretEntry] = ()
+    ) -> list[str]:
         """Store the entries of Secrets that the nodes need, and return a message for each one that is still missing.
 
         ``contents`` holds new values by file name. ``secrets`` lists all entries that are needed; any other stored
-        entry is deleted. The nodes read an entry again each time they use it.
+        entry is deleted, unless it is in ``keep``. The nodes read an entry again each time they use it.
         """
-        needed = {item.file_name: item for item in secrets}
+        needed = {item.file_name: item for item in (*secrets, *keep)}
         for path in self.secrets_folder.glob("[!.]*"):
             if path.name not in needed:
                 path.unlink(missing_ok=True)
@@ -608,6 +625,7 @@ class WorldDir:
         """Delete the configuration of a node that has left, and optionally its data directory. Its identity is kept."""
         folder = self.node_folder(node_id)
         (folder / "config.json").unlink(missing_ok=True)
+        self.save_internal_port(node_id, None)
         if delete_data:
             shutil.rmtree(folder / "data", ignore_errors=True)
 
@@ -649,7 +667,7 @@ class WorldDir:
 
 _TRASH_DIR = ".deleted"
 _GENERATED_NAMES = re.compile(
-    r"deployments|keys|nodes|revocations|secrets|unsigned"
+    r"access|deployments|keys|nodes|revocations|secrets|tokens|unsigned"
     r"|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
     r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
     r"|(lease|reconcile|peers|settings|gateway|time)\.json)"

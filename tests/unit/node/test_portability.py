@@ -16,6 +16,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
+from agentworld_client.credentials import Endpoint
 from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import NotAvailable
@@ -122,7 +123,7 @@ async def test_share_proxy_connects_from_a_loopback_address_that_the_system_has(
     async with TestClient(TestServer(app)) as client:
         with monkeypatch.context() as patch:
             patch.setattr(sys, "platform", system)
-            door = ShareProxy({"look": "secret"}, lambda: f"http://127.0.0.1:{client.port}")
+            door = ShareProxy({"look": "secret"}, lambda: Endpoint(f"http://127.0.0.1:{client.port}"))
         listening = socket.create_server(("127.0.0.1", 0))
         await door.open(listening, None)
         try:

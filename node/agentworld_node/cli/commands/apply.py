@@ -14,7 +14,13 @@ from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.apply_results import applied_answer
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
-from agentworld_node.cli.world_choice import check_project, choose_from_manifests, default_manifest_files, store_secrets
+from agentworld_node.cli.world_choice import (
+    check_project,
+    choose_from_manifests,
+    default_manifest_files,
+    store_access_secrets,
+    store_secrets,
+)
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import ApplyResult
 from agentworld_node.supervisor.lockfile import running_supervisor
@@ -46,6 +52,11 @@ def apply(
 
     async def apply_manifests() -> ApplyResult:
         client = ControlClient(running_supervisor(choice.folder))
+        if choice.reading.secrets and not dry_run:
+            # The Secrets come first, because the World would otherwise reject clients until they arrive. They are
+            # stored only if the manifests are valid.
+            await client.apply(choice.reading.manifests, dry_run=True, prune=prune)
+            store_access_secrets(choice)
         applied = await client.apply(choice.reading.manifests, dry_run=dry_run, prune=prune)
         if dry_run:
             return applied

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.errors import GatewayUnreachable, checked_addresses
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.local_worlds import world_state_for_gateway
+from agentworld_node.cli.local_worlds import loopback_port, world_state_for_gateway
 from agentworld_node.cli.node_status import status_answer
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.world_view import print_world
@@ -24,7 +24,8 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
     """
     world = await world_state_for_gateway(gateway)
     # Loading a large data directory can take hours, so we show its progress without retrying the request.
-    is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
+    loading_ports = [loopback_port(node.url) for node in (world.nodes if world else ()) if node.is_loading]
+    is_loading = bool(loading_ports) and all(loopback_port(url) in loading_ports for url in checked_addresses(gateway))
     async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
         try:
             node_status = await client.status()

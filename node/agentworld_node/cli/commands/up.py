@@ -37,7 +37,7 @@ from agentworld_node.cli.output import console, errors, print_pairs
 from agentworld_node.cli.sharing import default_share_request, share_world
 from agentworld_node.cli.supervision import log_to_file, migration_notices
 from agentworld_node.cli.world_choice import WorldChoice, check_project, choose_world, store_secrets
-from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_links
+from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_access, print_links
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import ApplyResult, check_installed
@@ -113,7 +113,12 @@ async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[byt
     if state.modules:
         state = await until_deployed(client)
     applied = await client.apply(manifests, dry_run=True)
-    return state, [*choice.reading.notices, *applied.notices, *state.describe_modules("Waiting")]
+    return state, [
+        *choice.reading.notices,
+        *applied.notices,
+        *state.describe_modules("Waiting"),
+        *state.access_problems,
+    ]
 
 
 def _preview(choice: WorldChoice, port: int | None) -> Answer:
@@ -186,7 +191,13 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         loop.add_signal_handler(signal_number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
         share_request = default_share_request() if share else None
-        await supervisor.run(reading.manifests, config_maps=reading.config_maps, ready=ready, share=share_request)
+        await supervisor.run(
+            reading.manifests,
+            config_maps=reading.config_maps,
+            secrets=reading.secrets,
+            ready=ready,
+            share=share_request,
+        )
     if output is not Output.json:
         print_line(f"the world has stopped; resume it with: agentworld up {world_arguments(world_dir)}")
 
@@ -230,8 +241,9 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     if notice := native_notice():
         print_applied((), [notice])
     if read_settings(WorldDir(Path(state.data)).settings_file).gateway.page:
-        print_line(f"\nOpen the web UI: {state.gateway}\n")
-    data = shlex.quote(state.data)
+        hint = " (it asks for a token)" if state.access.get("anonymous") == "None" else ""
+        print_line(f"\nOpen the web UI: {state.gateway}{hint}\n")
+    data, observe = shlex.quote(state.data), observe_command(state)
     print_pairs(
         f"World {state.world}",
         [
@@ -239,9 +251,10 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
             ("genesis", state.genesis_hash),
             ("data", data),
             ("logs", f"{data}/nodes/*/log {data}/supervisor.log"),
-            ("observe it", observe_command(state)),
+            *([("observe it", observe)] if observe else []),
         ],
     )
+    print_access(state)
     print_line(f"\nTry next{'' if detached else ', in another terminal'}:\n")
     for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")

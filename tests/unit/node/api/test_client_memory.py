@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.credentials import Endpoint
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api import budget, connections
@@ -302,7 +303,8 @@ async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
     http: Http, node: RunningNode, clients: Clients
 ) -> None:
     await commit_objects(http)
-    door, listening = ShareProxy({"look": "secret"}, lambda: node.url), socket.create_server(("127.0.0.1", 0))
+    door = ShareProxy({"look": "secret"}, lambda: Endpoint(node.url))
+    listening = socket.create_server(("127.0.0.1", 0))
     clients.port = listening.getsockname()[1]
     await door.open(listening, None)
     try:

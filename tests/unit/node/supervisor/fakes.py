@@ -142,7 +142,7 @@ class FakePoller(StatusPoller):
     """A poller that returns a simulated status for every running node, with the keys from the node's key directory."""
 
     def __init__(self, home: WorldDir, chain: Chain, fleet: Fleet):
-        super().__init__()
+        super().__init__(home.folder)
         self._home = home
         self._chain = chain
         self._fleet = fleet
@@ -213,6 +213,7 @@ class FakeFleet(Fleet):
     async def _stop(self, node_ids: Sequence[str]) -> None:
         for node_id in node_ids:
             del self._processes[node_id]
+            self._internal_ports.pop(node_id, None)
             self.history.append(f"stop {node_id}")
 
 

@@ -86,9 +86,9 @@ async def test_apply_waits_for_a_node_that_is_loading(monkeypatch: pytest.Monkey
     assert await waiting.until_settled(client) == RUNNING
 
 
-async def test_the_poller_records_startup_progress_until_the_node_has_started() -> None:
+async def test_the_poller_records_startup_progress_until_the_node_has_started(tmp_path: Path) -> None:
     answer = web.json_response({"error": Startup(REBUILDING).to_error().as_dict()}, status=503)
-    poller = StatusPoller()
+    poller = StatusPoller(tmp_path)
     async with scripted(answer, web.json_response({"node_id": "aurora-0"})) as gateway:
         config = SimpleNamespace(node_id="aurora-0", http_port=urlsplit(gateway.url).port)
         await poller.poll([config])

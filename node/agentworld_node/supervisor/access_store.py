@@ -1,0 +1,111 @@
+"""Keep the access policy and the generated tokens in a world directory up to date with the World.
+
+The decisions are in ``agentworld_control.access``, which the operator uses too. The entries of all generated tokens are
+in one file, so that a step of a rotation is atomic. ``tokens/<name>`` is a copy of the current value for the user.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
+from agentworld_control.access_status import access_status
+from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
+from agentworld_core.access import AccessPolicy
+from agentworld_core.manifests.delivery_spec import SecretEntry
+from agentworld_core.manifests.resources import World
+from agentworld_node.supervisor.access_secrets import read_access_secrets
+from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
+from agentworld_node.supervisor.world_dir import WorldDir
+
+
+class AccessStore:
+    """Plans a local world's access policy, and writes it to the file that the nodes reload."""
+
+    def __init__(self, world_dir: WorldDir):
+        self._world_dir = world_dir
+        self._generated_file = world_dir.folder / ACCESS_DIR / "tokens.json"
+        self._tokens_folder = world_dir.folder / "tokens"
+        self._internal_key = ""
+        self._last: tuple[AccessInputs, AccessPlan] | None = None
+
+    def update(self, world: World, revisions: Revisions, *, may_close_peers: bool, now_ms: int) -> AccessPlan:
+        """Write the policy and the generated tokens that the World and its Secrets call for, and return the plan."""
+        generated = self._world_dir.read(self._generated_file, _parse_generated) or {}
+        referenced = {token_secret_name(world.name, name): data for name, data in generated.items()}
+        inputs = AccessInputs(
+            world_name=world.name,
+            spec=world.spec,
+            internal_key=self._ensure_internal_key(),
+            referenced=referenced | read_access_secrets(self._world_dir, world.spec),
+            generated=generated,
+            previous=self._world_dir.read(
+                self._world_dir.access_file, lambda data: AccessPolicy.from_dict(json.loads(data))
+            ),
+            revisions=revisions,
+            may_close_peers=may_close_peers,
+        )
+        plan = self._plan(inputs, now_ms=now_ms)
+        generated = {name: data for name, data in {**generated, **plan.writes}.items() if name not in plan.deletes}
+        self._world_dir.write(self._generated_file, _encode_generated(generated))
+        self._world_dir.write(self._world_dir.access_file, plan.policy.to_json().encode())
+        self._save_token_files(generated)
+        return plan
+
+    def delete(self) -> None:
+        """Delete the policy, the internal key and the generated tokens. No node may be running with protection."""
+        self._internal_key, self._last = "", None
+        if not self._generated_file.exists():
+            return  # the world was never protected, so a directory with one of these names is the user's
+        for folder in (self._tokens_folder, self._world_dir.access_file.parent):
+            if folder.exists():
+                shutil.rmtree(folder)
+
+    def describe(self, world: World, plan: AccessPlan) -> dict[str, Any]:
+        """Return a World's ``status.access``, in which each token also has the path of the ``file`` that holds it."""
+        status = access_status(world.spec, plan)
+        for row, token in zip(status.get("tokens", ()), plan.tokens, strict=True):
+            row["file"] = str(self._token_file(token.spec.name, token.spec.secret_ref))
+        return status
+
+    def _token_file(self, name: str, reference: SecretEntry | None) -> Path:
+        return self._tokens_folder / name if reference is None else self._world_dir.secrets_folder / reference.file_name
+
+    def _plan(self, inputs: AccessInputs, *, now_ms: int) -> AccessPlan:
+        """Plan the policy, or reuse the last plan if it still holds, because checking an RSA key is slow."""
+        if self._last is not None:
+            last_inputs, last_plan = self._last
+            is_due = last_plan.due_ms is not None and now_ms >= last_plan.due_ms
+            if inputs == last_inputs and not is_due and not last_plan.writes:
+                return last_plan
+        self._last = inputs, plan_access(inputs, now_ms=now_ms, random_bytes=secrets.token_bytes)
+        return self._last[1]
+
+    def _ensure_internal_key(self) -> str:
+        """Return the internal key. A lost file is rewritten with the key that the running nodes have."""
+        stored = read_internal_key(self._world_dir.folder)
+        self._internal_key = stored.secret if stored else self._internal_key or secrets.token_hex(32)
+        self._world_dir.write(self._world_dir.folder / INTERNAL_KEY_FILE, f"{self._internal_key}\n".encode())
+        return self._internal_key
+
+    def _save_token_files(self, generated: Mapping[str, SecretData]) -> None:
+        for name, data in generated.items():
+            self._world_dir.write(self._tokens_folder / name, data.get(TOKEN_KEY, b"") + b"\n")
+        for path in self._tokens_folder.glob("[!.]*"):
+            if path.name not in generated and path.is_file():
+                path.unlink(missing_ok=True)
+
+
+def _parse_generated(data: bytes) -> dict[str, SecretData]:
+    stored = json.loads(data)
+    return {name: {key: value.encode() for key, value in entries.items()} for name, entries in stored.items()}
+
+
+def _encode_generated(generated: Mapping[str, SecretData]) -> bytes:
+    document = {name: {key: value.decode() for key, value in data.items()} for name, data in generated.items()}
+    return json.dumps(document, indent=2, sort_keys=True).encode()
