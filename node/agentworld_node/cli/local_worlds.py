@@ -191,7 +191,7 @@ async def world_state_for_gateway(gateway: str) -> WorldState | None:
 
 def explain_unreachable(error: AgentWorldError) -> None:
     """Rewrite a "gateway unreachable" error in place with a local explanation, such as that the world is stopped."""
-    if error.reason:
+    if error.reason != error.code:
         return  # the cause is known, such as a certificate that is not trusted
     worlds = [world for world in local_worlds() if world.gateway]
     url_match = re.search(r" (https?://\S+:\d+)\b", error.message)
