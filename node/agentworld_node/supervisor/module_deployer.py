@@ -23,12 +23,13 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput, check_module_id, source_hash
+from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, module_status
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.manifests.module_spec import MANUAL, REAPPLY_ANNOTATION
+from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.endpoints import find_endpoint
@@ -126,7 +127,7 @@ class ModuleDeployer:
         if isinstance(built, Blocked):
             self._report(module_id, item, built)
             return
-        revision = desired_hash + resource.metadata.annotations.get(REAPPLY_ANNOTATION, "")
+        revision = revision_of(resource, desired_hash)
         is_manual = resource.spec.approval == MANUAL
         outcome = await self._step(module_id, world, module=built, manual=is_manual, revision=revision)
         if isinstance(outcome, Deployment) and outcome.needs_download:

@@ -108,6 +108,10 @@ async def mcp(
     standard input and output. With --http, it prints its address and a token for each agent, and serves until
     interrupted. New agents are registered automatically.
 
+    There are two kinds of token. The agents' tokens (--tokens, --renew) admit models to this server. For a world with
+    access control, the server itself needs a gateway token with the role Submit in AGENTWORLD_TOKEN or
+    AGENTWORLD_TOKEN_FILE. Models never see that token.
+
     Examples:
         agentworld mcp --agent ada
         agentworld mcp --agent ada,bob --http 0 --record transcripts
@@ -119,10 +123,7 @@ async def mcp(
     names = [name.strip() for value in agents for name in value.split(",")]
     if port is None:
         _check_stdio_options(names, renew=renew, has_http_options=bool(host != DEFAULT_HOST or allow_host or token_dir))
-    if model and record is None:
-        raise InvalidField("is used only in transcripts", field="--model", remedy="add --record DIR")
-    if renew and token_dir is not None:
-        raise InvalidField("cannot be combined with --tokens", field="--renew", remedy="change the token files instead")
+    _check_combinations(model=model, record=record, renew=renew, token_dir=token_dir)
     hosts = _parse_hosts(host, allow_host or [], has_tokens=token_dir is not None)
     tokens = None if token_dir is None else TokenDirectory(token_dir, sorted(set(names)), now_ms=monotonic_ms())
     raise_open_file_limit()
@@ -157,14 +158,12 @@ async def mcp(
         )
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(signal_number, server_task.cancel)
-        if listener is not None and token_dir is not None:
-            _print_token_files(url_of(listener), {name: str(token_dir / name) for name in names}, output)
-        elif listener is not None:
+        if listener is None:
+            _print_stdio_hint()
+        elif token_dir is None:
             _print_tokens(url_of(listener), server.tokens, output)
-        elif sys.stdin.isatty():
-            errors.print(
-                "[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]"
-            )
+        else:
+            _print_token_files(url_of(listener), {name: str(token_dir / name) for name in names}, output)
         await _until_first_ends(server_task, server.following)
 
 
@@ -178,6 +177,14 @@ def _check_stdio_options(names: list[str], *, renew: bool, has_http_options: boo
         )
     if has_http_options:
         raise InvalidField("is required by --host, --allow-host and --tokens", field="--http", remedy="add --http PORT")
+
+
+def _check_combinations(*, model: str, record: Path | None, renew: bool, token_dir: Path | None) -> None:
+    """Raise InvalidField for an option that needs or excludes another one."""
+    if model and record is None:
+        raise InvalidField("is used only in transcripts", field="--model", remedy="add --record DIR")
+    if renew and token_dir is not None:
+        raise InvalidField("cannot be combined with --tokens", field="--renew", remedy="change the token files instead")
 
 
 def _parse_hosts(host: str, allow_host: list[str], *, has_tokens: bool) -> list[str]:
@@ -215,6 +222,11 @@ async def _print_renewed_tokens(agents: list[ConnectedAgent], output: Output) ->
         print_json({"tokens": tokens})
     else:
         print_rows(["Agent", "Header"], [(name, f"Authorization: Bearer {token}") for name, token in tokens.items()])
+
+
+def _print_stdio_hint() -> None:
+    if sys.stdin.isatty():
+        errors.print("[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]")
 
 
 def _print_token_files(url: str, files: dict[str, str], output: Output) -> None:
