@@ -104,7 +104,7 @@ def check_deadlines(
 
 
 def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
-    """Return the candidate conditions that need a deadline, because they report a state that should end by itself.
+    """Return the candidate conditions that need a deadline, because they report a state that should be temporary.
 
     Examples are starting validators and a key rotation. A state that only a user can end gets no deadline.
     """

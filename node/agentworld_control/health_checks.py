@@ -444,7 +444,7 @@ def check_ready(observed: ObservedWorld, quorum: Iterable[Condition]) -> Iterato
 def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield a Progressing finding for each change of members, keys or nodes that is in progress.
 
-    A change that waits for signatures is reported with the status False, because it cannot proceed by itself.
+    A change that waits for signatures is reported with the status False, because a key holder has to act.
     """
     kind = reasons.PROGRESSING
     pending = observed.membership.pending

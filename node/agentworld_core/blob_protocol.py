@@ -1,8 +1,8 @@
 """The request and response messages with which peers fetch blobs by content id.
 
 One request can ask for many blobs. For a large blob, the peer instead returns the content ids of its pieces, which are
-then requested individually. Every response can thus be verified by itself. A forged list of pieces cannot get an honest
-peer blamed: that peer has no pieces with these ids, and reports them as missing.
+then requested individually. Every response can thus be verified separately. A forged list of pieces cannot get an
+honest peer blamed: that peer has no pieces with these ids, and reports them as missing.
 """
 
 from __future__ import annotations

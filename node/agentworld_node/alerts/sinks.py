@@ -56,7 +56,7 @@ class Sink:
     """A destination for alerts. ``send`` returns once the receiver has accepted the alert, or raises SinkFailed.
 
     ``address`` identifies the receiver. For a web sink it is a hash, because a URL can contain secrets.
-    ``expires_alerts`` means that the receiver resolves an alert by itself unless the alert is resent periodically.
+    ``expires_alerts`` means that the receiver resolves an alert automatically unless it is resent periodically.
     """
 
     send: Callable[[Alert], Awaitable[None]]

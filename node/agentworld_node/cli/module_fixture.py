@@ -37,8 +37,8 @@ class StateFixture:
     def reader(self) -> StateReader:
         """Return a reader through which a module can read this test state.
 
-        It adds the entries that a real world maintains by itself: each table's row count, and the index of agents by
-        position. Raises InvalidField for a key that modules cannot read.
+        It adds the entries that a real world maintains automatically: each table's row count, and the index of agents
+        by position. Raises InvalidField for a key that modules cannot read.
         """
         state = {key: encode_value(value) for key, value in self._values.items()}
         sizes = Counter[tuple[str, str]]()

@@ -557,7 +557,7 @@ async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() 
     harness.nodes.slow_sync = ["aurora-0"]
     await watch.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
-    assert harness.outcome.requeue_seconds is not None, "the operator looks again by itself"
+    assert harness.outcome.requeue_seconds is not None, "the operator schedules another reconcile"
     harness.now_ms += 180_000
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NodesNotReady")

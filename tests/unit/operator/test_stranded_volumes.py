@@ -37,7 +37,7 @@ async def test_validator_gets_a_new_volume_if_its_machine_does_not_return() -> N
     assert harness.condition("World", "aurora", "Degraded") == ("True", "Unschedulable")
     assert volumes(harness) == before, "a machine that restarts is not gone"
     assert harness.outcome.requeue_seconds is not None
-    assert 200 < harness.outcome.requeue_seconds <= 300, "the operator looks again by itself"
+    assert 200 < harness.outcome.requeue_seconds <= 300, "the operator schedules another reconcile"
 
     harness.now_ms += int(harness.outcome.requeue_seconds * 1000)
     await harness.settle()

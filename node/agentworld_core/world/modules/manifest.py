@@ -1,7 +1,7 @@
 """Module manifests, and the filters of their subscriptions.
 
 A manifest consists of maps, lists, strings and integers, so it has the same form in JSON and in CBOR.
-``parse_manifest`` validates each field by itself. Whether a particular world accepts the module is decided by the dry
+``parse_manifest`` validates each field separately. Whether a particular world accepts the module is decided by the dry
 run of its proposal, in ``change_sets``.
 """
 

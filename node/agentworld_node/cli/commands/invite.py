@@ -19,8 +19,7 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Print the invitation to a shared world.
 
-    The invitation identifies the world and lists its addresses. It is not secret, and does not by itself make anyone a
-    member.
+    The invitation identifies the world and lists its addresses. It is not secret, and does not grant membership.
     """
     async with GatewayClient(gateway) as client:
         directory, status = await client.directory(), await client.status()

@@ -30,7 +30,7 @@ class Timeline:
     def a_acquires_at_100(self) -> object:
         decision = poll(self.a, self.store, 100)
         assert self.a.is_held(144)
-        assert not self.a.is_held(145), "the holder stops by itself, before others may begin"
+        assert not self.a.is_held(145), "the holder stops before others may begin"
         return decision
 
     def b_tries_at_120(self) -> object:

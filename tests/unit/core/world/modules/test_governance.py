@@ -251,7 +251,7 @@ def test_the_author_cannot_approve_and_the_threshold_counts_distinct_keys():
     assert world.do(AUTHOR, "proposal.approve", ballot).code == "unauthorized"
     world.governance = Governance(world.governance.key_ids, 2)
     result = world.step(world.signed("twin", "proposal.approve", ballot, key=AUTHOR))
-    assert payload_of(result, "proposal.approved")["settled"] is False, "one key counts once, whoever signs with it"
+    assert payload_of(result, "proposal.approved")["settled"] is False, "a key counts once across agents"
     result = world.step(world.signed(APPROVER, "proposal.approve", ballot))
     assert payload_of(result, "proposal.approved")["settled"] is True
     alone = GovernedWorld()  # two governance keys, with a threshold of one
