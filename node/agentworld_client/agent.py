@@ -16,9 +16,9 @@ from typing import Any, overload
 from agentworld_client import keys
 from agentworld_client._moved import keep_old_names
 from agentworld_client.agent_keys import SEED_VARIABLE, kept
-from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
-from agentworld_client.exactly_once import latest_version, may_be_committed
+from agentworld_client.exactly_once import find_unknown_outcome
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
@@ -288,9 +288,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         try:
             (result,) = await submit_all(client, [action], wait=True)
         except (GatewayError, GatewayUnreachable) as error:
-            # A token can be revoked after an earlier attempt has delivered the action, so a denial is not a refusal.
-            is_undecided = is_denied(error) and may_be_committed(latest_version(action))
-            if not error.retryable and not is_undecided:
+            if not error.retryable and find_unknown_outcome([action], error) is None:
                 raise
             raise OutcomeUnknown(str(error), action=action) from error
         refused = result.get("error") or None

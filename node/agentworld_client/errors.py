@@ -150,7 +150,8 @@ _HTTP_FORBIDDEN = 403
 _HTTP_TOO_LARGE = 413
 _HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
-_NOT_TLS = "not_tls"
+_NOT_TLS, _BAD_CERTIFICATE = "not_tls", "certificate_invalid"
+_OTHER_CERTIFICATE, _OTHER_NODE = "certificate_mismatch", "node_identity_mismatch"
 _NOT_TLS_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG", "UNKNOWN_PROTOCOL")
 """The names that the versions of OpenSSL have for a response that is not TLS."""
 _NOT_YET_VALID, _EXPIRED, _WRONG_HOST_NAME, _WRONG_IP_ADDRESS = 9, 10, 62, 64  # OpenSSL's X509_V_ERR codes
@@ -264,9 +265,19 @@ def refusal(
 
 
 def is_denied(error: AgentWorldError) -> bool:
-    """Return whether a gateway or a proxy has denied a request because of the client's credentials."""
+    """Return whether a gateway or a proxy has denied a request because of its credentials, or for its lack of TLS."""
     is_denying_status = isinstance(error, GatewayError) and error.status in (_HTTP_UNAUTHORIZED, _HTTP_FORBIDDEN)
-    return is_denying_status or error.code == Unauthenticated.code  # an event stream ends with this under status 200
+    return is_denying_status or error.code in (Unauthenticated.code, TlsRequired.code)
+
+
+def is_internal_route(error: AgentWorldError) -> bool:
+    """Return whether a request was denied because only the internal port serves its route."""
+    return error.reason == "internal_route"
+
+
+def is_tls_failure(error: AgentWorldError) -> bool:
+    """Return whether a server has responded, but without TLS or with a certificate that the client rejects."""
+    return error.reason in (_NOT_TLS, _BAD_CERTIFICATE, _OTHER_CERTIFICATE, _OTHER_NODE)
 
 
 def is_wrong_scheme(error: AgentWorldError) -> bool:
@@ -283,7 +294,7 @@ def _tls_failure(url: str, error: Exception) -> GatewayUnreachable:
             f"{failed}: found {found}, which is not the expected node or lacks the world's internal key",
             remedy="no token was sent; check the address, and if the internal key was replaced, wait for the node to"
             " load it",
-            reason="node_identity_mismatch",
+            reason=_OTHER_NODE,
         )
     if isinstance(error, aiohttp.ServerFingerprintMismatch):
         if "/invite/" in url:
@@ -292,7 +303,7 @@ def _tls_failure(url: str, error: Exception) -> GatewayUnreachable:
             remedy = (
                 "the server's certificate is not the one that the World reports; after a renewal, try again shortly"
             )
-        return GatewayUnreachable(failed, remedy=remedy, reason="certificate_mismatch")
+        return GatewayUnreachable(failed, remedy=remedy, reason=_OTHER_CERTIFICATE)
     cause: BaseException = error
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         cause = error.certificate_error
@@ -300,7 +311,9 @@ def _tls_failure(url: str, error: Exception) -> GatewayUnreachable:
         cause = error.os_error
     if isinstance(cause, ssl.SSLCertVerificationError):
         problem, remedy = _explain_certificate(url, cause)
-        return GatewayUnreachable(f"{failed}: the server's certificate {problem}", remedy=remedy, reason="certificate")
+        return GatewayUnreachable(
+            f"{failed}: the server's certificate {problem}", remedy=remedy, reason=_BAD_CERTIFICATE
+        )
     reason = getattr(cause, "reason", None) or ""
     if reason in _NOT_TLS_REASONS:
         remedy = "try http:// instead of https://, or set spec.gateway.tls in the World"

@@ -81,7 +81,7 @@ class EventStreams:
                     continue
                 failed_urls.update(self._urls_ruled_out(url, failure, search))
                 is_hopeless = url in failed_urls and (failed_urls | search.skipped).issuperset(self._transport.urls)
-                error = search.explain(failure)
+                error = search.explain(url, failure)
                 disconnected_seconds = cursor.record_error(url, error)
                 backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
                 if is_hopeless or disconnected_seconds + backoff.delay > timeout:

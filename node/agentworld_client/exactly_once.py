@@ -22,7 +22,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.errors import GatewayError, GatewayUnreachable, retry_after_ms
+from agentworld_client.errors import GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied, retry_after_ms
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
@@ -218,7 +218,20 @@ class Submission:
 
 def error_results(actions: Sequence[ActionEnvelope], error: AgentWorldError) -> list[dict[str, Any]]:
     """Return an error result for each action of a failed request. The actions may still have been delivered."""
-    return [{"action_id": action.action_id, "error": error.as_dict()} for action in actions]
+    return [
+        {"action_id": action.action_id, "error": (find_unknown_outcome([action], error) or error).as_dict()}
+        for action in actions
+    ]
+
+
+def find_unknown_outcome(actions: Iterable[ActionEnvelope], error: AgentWorldError) -> OutcomeUnknown | None:
+    """Return OutcomeUnknown if ``error`` denies a request, but an earlier one may have delivered one of its actions.
+
+    A token can be revoked while a request waits for the commit. The denial of the retry then does not refuse it.
+    """
+    delivered = (action for action in map(latest_version, actions) if may_be_committed(action))
+    action = next(delivered, None) if is_denied(error) else None
+    return None if action is None else OutcomeUnknown(str(error), action=action)
 
 
 def _refusal(result: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 
 from agentworld_client.audit.checkpoint import chain_before
-from agentworld_client.errors import VerificationFailed
+from agentworld_client.errors import VerificationFailed, is_denied
 from agentworld_client.source import WorldSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable
@@ -54,6 +54,8 @@ async def walk(source: WorldSource, chain: ChainState, up_to: int) -> AsyncItera
                 after = replay_events(chain.tree, events)
                 _check_root(after, bundle)
             except AgentWorldError as error:
+                if is_denied(error):
+                    raise  # a revoked token is no evidence against the block
                 height = bundle.block.height
                 raise VerificationFailed(str(error), height=height, cause_code=error.code, place=error.field) from error
             before, chain = chain.tree, with_state(links, after, since=chain.snapshot_tree)

@@ -33,7 +33,7 @@ from mcp.types import INVALID_REQUEST, CallToolResult, ListToolsResult, TextCont
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.description import actions_of
-from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
 from agentworld_client.mcp.player import Player, WorldView, quoted
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
@@ -500,6 +500,12 @@ def _explain(error: Exception) -> str:
     if isinstance(error, OutcomeUnknown | TimeoutError):
         return (
             "The world is not responding. Your action may still have been committed, so call look before repeating it."
+        )
+    if isinstance(error, GatewayError) and is_denied(error):
+        # The error's remedy is for the person who runs the server. A model would try to follow it.
+        return (
+            f"Not done: the world has denied this MCP server access: {quoted(error.message, 400)}."
+            " Repeating the call will not help. The person who runs the server must check its AGENTWORLD_TOKEN."
         )
     return f"Not done: {quoted(str(error), 400)}"
 

@@ -22,12 +22,14 @@ class ScriptedGateway:
         self.answers = list(answers)
         self.worlds = list(worlds)
         self.requests: list[tuple[str, str, bytes]] = []
+        self.authorizations: list[str | None] = []
         self.url = ""
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         if self.worlds and request.path == "/v1/genesis":
             return web.Response(body=self.worlds.pop(0) if len(self.worlds) > 1 else self.worlds[0])
         self.requests.append((request.method, request.raw_path, await request.read()))
+        self.authorizations.append(request.headers.get("Authorization"))
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, web.Response):
             return web.Response(status=answer.status, body=answer.body, headers={"Content-Type": answer.content_type})

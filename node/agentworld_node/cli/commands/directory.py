@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client.audit.verifier import VerificationReport, Verifier
-from agentworld_client.errors import GatewayError
+from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
 from agentworld_core.codec import decode, schema_number
@@ -162,7 +162,7 @@ async def restore(
             try:
                 row["status"] = await _submit_directory(client, directory, wait=directory is not directories[-1])
             except GatewayError as error:
-                if error.status >= 500:
+                if error.status >= 500 or is_internal_route(error):
                     raise
                 row |= {"reason": error.reason, "message": str(error)}
                 break

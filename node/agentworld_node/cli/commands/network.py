@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client import clock_skew
+from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER
@@ -21,6 +22,10 @@ from agentworld_node.cli.output import console, print_rows
 REQUEST_TIMEOUT_SECONDS = 5.0
 MAX_DROPPED_PERCENT = 1
 """``network doctor`` reports dropped messages only above this percentage. Gossip makes up for fewer without delay."""
+_PEERS_NOT_CHECKED = (
+    "single peers, bans and queues were not checked, because only the internal port reports them; use"
+    " `kubectl agentworld run WORLD -- network doctor`, or for a local world, run the command without a token"
+)
 
 network_app = command_group("network", "Show peers, locate content and diagnose connectivity.")
 
@@ -94,21 +99,35 @@ def _print_providers(report: Mapping[str, Any]) -> None:
 async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Diagnose network problems between a node and its peers, and suggest fixes.
 
-    Exits with code 1 if there is a problem.
+    Exits with code 1 if there is a problem. With a client token, only the node's status is checked.
     """
     async with await _create_client(node, gateway) as client:
-        status, peer_report = NodeStatus.from_json(await client.status()), await client.peers()
-    problems = list(find_problems(status, peer_report))
+        status, peer_report = NodeStatus.from_json(await client.status()), await _fetch_peer_report(client)
+    problems = list(_find_status_problems(status) if peer_report is None else find_problems(status, peer_report))
 
     def show() -> None:
         for finding in problems:
             console.print(f"{finding.cause}; {finding.remedy}", markup=False)
-        if not problems:
+        if peer_report is None:
+            summary = "" if problems else f"no problems found in the status of {status.node_id}; "
+            console.print(f"{summary}{_PEERS_NOT_CHECKED}", markup=False)
+        elif not problems:
             connected = sum(peer["connected"] for peer in peer_report["peers"])
             console.print(f"no problems found; {status.node_id} is connected to {connected} peers")
 
     document = {"node_id": status.node_id, "findings": [dataclasses.asdict(finding) for finding in problems]}
-    return Answer(document, show, exit_code=FAILED if problems else 0)
+    notes = {"note": _PEERS_NOT_CHECKED} if peer_report is None else {}
+    return Answer(document | notes, show, exit_code=FAILED if problems else 0)
+
+
+async def _fetch_peer_report(client: GatewayClient) -> dict[str, Any] | None:
+    """Return a node's peer report, or None if only its internal port serves that."""
+    try:
+        return await client.peers()
+    except GatewayError as error:
+        if is_internal_route(error):
+            return None
+        raise
 
 
 @dataclass(frozen=True)
@@ -156,6 +175,20 @@ def find_problems(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterato
             yield Finding(message, "give this node more CPU or a faster network")
     if connected and peer_report["discovery"]["heard_by"] == 0:
         yield Finding("no peer supports discovery, so only listed peers can be found", "upgrade the other nodes")
+
+
+def _find_status_problems(status: NodeStatus) -> Iterator[Finding]:
+    """Yield the network problems that a node's status alone reveals."""
+    if len(status.connected_peers) < status.expected_peers:
+        yield Finding(
+            f"connected to {len(status.connected_peers)} peers, but {status.expected_peers} are listed",
+            "check that the other nodes are running and reachable from this node",
+        )
+    if not status.in_sync:
+        yield Finding(
+            f"not in sync: {status.sync_reason}", "wait if the height is increasing; otherwise check the node's log"
+        )
+    yield from _check_clocks(status)
 
 
 def _check_clocks(status: NodeStatus) -> list[Finding]:

@@ -17,8 +17,8 @@ from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
-from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
-from agentworld_client.exactly_once import latest_version
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
+from agentworld_client.exactly_once import find_unknown_outcome, latest_version
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
@@ -148,6 +148,10 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         # The error's remedy is kept, because it explains how to reach the gateway.
         error.message += f"; {_retry_advice(actions)}"
         raise
+    except GatewayError as error:
+        if find_unknown_outcome(actions, error) is None:
+            raise
+        raise TimedOut(f"the actions may still be committed: {error}", remedy=_retry_advice(actions)) from error
     except asyncio.CancelledError:  # Ctrl-C
         message = "interrupted, but the actions may still be committed"
         print_error(TimedOut(message, remedy=_retry_advice(actions)), output)
@@ -366,10 +370,10 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
 
 
 def _receipt_status(receipt: dict[str, Any]) -> str:
-    """Return the status in a receipt. For an error, return "unknown" if the gateway did not respond, else "refused"."""
+    """Return the status in a receipt. For an error, return "unknown" if the action may be committed, else "refused"."""
     if "error" not in receipt:
         return str(receipt["status"])
-    return "unknown" if receipt["error"]["code"] == GatewayUnreachable.code else "refused"
+    return "unknown" if receipt["error"]["code"] in (GatewayUnreachable.code, OutcomeUnknown.code) else "refused"
 
 
 def _receipt_row(receipt: dict[str, Any]) -> list[object]:

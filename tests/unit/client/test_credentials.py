@@ -1,0 +1,194 @@
+"""The token and the CA of a client: their sources, their rotation, and the handling of denied requests."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from agentworld_client import credential_lookup, credentials
+from agentworld_client.agent import commit
+from agentworld_client.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialLookup, WatchedFile
+from agentworld_client.credentials import Credentials, register_credentials
+from agentworld_client.errors import GatewayError, OutcomeUnknown
+from agentworld_client.exactly_once import error_results, may_be_committed
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.codec import encode
+from agentworld_core.errors import InvalidField, Unauthenticated
+from tests.authority import Authority
+from tests.unit.client.scripted import hang_up, refusal, scripted
+from tests.unit.core.ledger.chains import Chain
+from tests.unit.core.world.agents import register
+
+OLD, NEW, OTHER = "old-0123456789abcdef", "new-0123456789abcdef", "other-0123456789abcdef"
+URL = "https://aurora.example:8080"
+OK = web.json_response({"status": "fine"})
+REVOKED = refusal(401, "unauthenticated", retryable=False)
+MISSING = web.json_response({"error": Unauthenticated("no token", reason="missing_token").as_dict()}, status=401)
+TLS_REQUIRED = refusal(400, "tls_required", retryable=False)
+
+
+def chosen(url: str = URL, **arguments: Any) -> Credentials:
+    return next(CredentialLookup([url], **arguments).candidates(url))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [f"{NEW}\r\n", f"\ufeff{NEW}", f"Bearer {NEW}", f'"{NEW}"', f"'Authorization: bearer  {NEW}'", f'Bearer "{NEW}"\n'],
+)
+def test_a_pasted_token_is_accepted(text: str, tmp_path: Path) -> None:
+    (tmp_path / "token").write_text(text)
+    assert chosen(token=text).token == chosen(token_file=tmp_path / "token").token == NEW
+
+
+@pytest.mark.parametrize("text", ["too-short", f"{NEW} {OLD}", f"{NEW}\n{OLD}", f"{NEW}é", "x" * 1025, "Bearer "])
+def test_a_malformed_token_is_rejected_without_being_repeated(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AGENTWORLD_TOKEN", text)
+    with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN: is not a valid token") as caught:
+        chosen()
+    assert text[:9] not in str(caught.value)
+
+
+def test_arguments_precede_registered_credentials_and_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(credentials, "_credentials_by_url", {})
+    (tmp_path / "ca.crt").write_text(Authority().pem)
+    monkeypatch.setenv("AGENTWORLD_CA_FILE", str(tmp_path / "ca.crt"))
+    monkeypatch.setenv("AGENTWORLD_TOKEN", OLD)
+    monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", str(tmp_path / "missing"))
+    assert chosen().token == OLD
+    assert chosen(token=NEW).tls is chosen().tls is not None
+    assert chosen(token="").token == ""
+    assert chosen(credentials=Credentials()) == Credentials()
+    registered = Credentials(token=OTHER, tls=Authority().client_context())
+    register_credentials(URL, registered)
+    assert chosen() == registered
+    assert chosen(token=NEW) == Credentials(token=NEW, tls=registered.tls)
+    with pytest.raises(TypeError, match="either credentials"):
+        chosen(credentials=registered, token=NEW)
+
+
+def test_a_share_link_and_a_password_do_not_get_the_token_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AGENTWORLD_TOKEN", NEW)
+    assert chosen(f"{URL}/invite/secret").token == chosen("https://ada:pw@aurora.example").token == ""
+    with pytest.raises(InvalidField, match="cannot be combined with USER:PASSWORD"):
+        GatewayClient("https://ada:pw@aurora.example", token=NEW)
+
+
+def test_a_link_to_the_web_ui_is_rejected_without_its_token() -> None:
+    with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN") as caught:
+        GatewayClient(f"{URL}/#token={NEW}")
+    assert NEW not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [(None, "cannot read .*ca.crt: No such file"), (b"hello", "contains no certificate"), (b"0\x82\xff", "not in PEM")],
+)
+def test_an_unusable_ca_file_matters_only_for_https(
+    content: bytes | None, problem: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if content is not None:
+        (tmp_path / "ca.crt").write_bytes(content)
+    monkeypatch.setenv("AGENTWORLD_CA_FILE", str(tmp_path / "ca.crt"))
+    assert chosen("http://127.0.0.1:8080").tls is None
+    with pytest.raises(InvalidField, match=f"AGENTWORLD_CA_FILE: .*{problem}"):
+        chosen()
+
+
+def test_a_token_in_place_of_a_path_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", NEW)
+    with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN_FILE: cannot read the file"):
+        chosen()
+
+
+def test_a_watched_file_keeps_its_last_valid_content(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "token"
+    path.write_text(OLD)
+    file = WatchedFile(path, lambda data, _: data.decode(), field="token_file", now=0)
+    path.unlink()
+    assert [file.content(1), file.content(2)] == [OLD, OLD]
+    assert len(caplog.records) == 1
+    path.write_text(NEW)
+    assert [file.content(2.5), file.content(3)] == [OLD, NEW]
+    assert [file.previous_content(4), file.previous_content(3 + PREVIOUS_TOKEN_SECONDS)] == [OLD, NEW]
+
+
+def test_a_token_without_encryption_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    for url in ("http://localhost:1", "http://[::1]:1", URL, "http://warned.example", "http://warned.example"):
+        chosen(url, token=NEW)
+    chosen("http://anonymous.example")
+    (message,) = caplog.messages
+    assert "http://warned.example without encryption" in message
+
+
+async def test_a_401_tries_the_new_and_then_the_previous_token_of_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(credential_lookup, "RELOAD_SECONDS", 3600)
+    path = tmp_path / "token"
+    path.write_text(OLD)
+    async with (
+        scripted(REVOKED, OK, REVOKED, OK, REVOKED) as gateway,
+        GatewayClient(gateway.url, token_file=path, patience=3600) as client,
+    ):
+        path.write_text(NEW)
+        await client.status()
+        await client.status()  # this gateway has not loaded the new token yet
+        with pytest.raises(GatewayError, match="unauthenticated"):
+            await client.status()
+    assert gateway.authorizations == [f"Bearer {token}" for token in (OLD, NEW, NEW, OLD, NEW, OLD)]
+
+
+async def test_a_token_does_not_follow_a_redirect_to_another_origin() -> None:
+    async with scripted(MISSING) as other:
+
+        async def redirect(request: web.Request) -> web.Response:
+            return web.Response(status=307, headers={"Location": other.url + request.path})
+
+        async with scripted(redirect) as gateway, GatewayClient(gateway.url, token=NEW) as client:
+            with pytest.raises(GatewayError, match=f"redirects to {other.url}"):
+                await client.status()
+    assert (gateway.authorizations, other.authorizations) == ([f"Bearer {NEW}"], [None])
+
+
+@pytest.mark.parametrize("status", [401, 403])
+async def test_the_denial_of_a_proxy_names_the_credentials_and_is_not_retried(status: int) -> None:
+    page = web.Response(status=status, text="<html>no</html>", content_type="text/html")
+    async with (
+        scripted(page, worlds=[encode(Chain().genesis)]) as gateway,
+        GatewayClient(gateway.url, patience=3600) as client,
+    ):
+        with pytest.raises(GatewayError, match=f"HTTP {status}.*AGENTWORLD_TOKEN"):
+            await client.status()
+        with pytest.raises(GatewayError, match=f"HTTP {status}.*AGENTWORLD_TOKEN"):
+            await anext(client.events(1))
+    assert len(gateway.requests) == 2
+
+
+async def test_turning_tls_on_ends_the_retries_of_a_client_without_an_https_address() -> None:
+    async with scripted(hang_up, TLS_REQUIRED) as gateway, GatewayClient(gateway.url, patience=3600) as client:
+        with pytest.raises(GatewayError, match="serves only HTTPS; use https://"):
+            await client.status()
+
+
+async def test_a_denied_first_attempt_has_delivered_nothing() -> None:
+    action = register("ada")
+    async with scripted(REVOKED) as gateway, GatewayClient(gateway.url) as client:
+        with pytest.raises(GatewayError) as caught:
+            await commit(client, action)
+    assert not may_be_committed(action)
+    assert error_results([action], caught.value)[0]["error"]["code"] == "unauthenticated"
+
+
+@pytest.mark.parametrize("denial", [REVOKED, refusal(403, "unauthorized", retryable=False), TLS_REQUIRED])
+async def test_a_denied_retry_leaves_the_outcome_unknown(denial: web.Response) -> None:
+    action = register("ada")
+    async with scripted(hang_up, denial) as gateway, GatewayClient(gateway.url) as client:
+        with pytest.raises(OutcomeUnknown) as caught:
+            await commit(client, action)
+    assert isinstance(caught.value.__cause__, GatewayError)
+    assert error_results([action], caught.value.__cause__)[0]["error"]["code"] == "outcome_unknown"
