@@ -7,8 +7,10 @@ import json
 import re
 import subprocess
 import tempfile
+import threading
+from collections import deque
 from collections.abc import Iterator
-from typing import IO, Any
+from typing import IO, Any, NoReturn
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, Unauthorized
@@ -16,6 +18,22 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 WORLDS = "worlds.agentworld.dev"
 HTTP_PORT = 8080
 """The port on which a node's HTTP server listens inside its pod."""
+_EXIT_SECONDS = 5.0
+
+
+@dataclass(frozen=True)
+class PortForward:
+    """A running ``kubectl port-forward``. ``port`` is its local port."""
+
+    port: int
+    process: subprocess.Popen[str]
+    stderr_file: IO[str]
+
+    def wait(self) -> NoReturn:
+        """Wait until kubectl exits, as it does when the pod is deleted, and raise its error."""
+        self.process.wait()
+        self.stderr_file.seek(0)
+        raise parse_error(self.stderr_file.read())
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,20 +107,23 @@ class Kubectl:
         )
 
     @contextlib.contextmanager
-    def port_forward(self, pod: str) -> Iterator[str]:
-        """Forward a free local port to a pod's HTTP port, and yield the local URL."""
-        arguments = ("port-forward", f"pod/{pod}", f":{HTTP_PORT}", "--address=127.0.0.1")
+    def port_forward(self, pod: str, port: int = HTTP_PORT) -> Iterator[PortForward]:
+        """Forward a free local port to a port of a pod."""
+        arguments = ("port-forward", f"pod/{pod}", f":{port}", "--address=127.0.0.1")
         with tempfile.TemporaryFile("w+") as stderr_file, self.start(*arguments, stderr=stderr_file) as process:
+            # kubectl prints a line for each connection, and would stop forwarding once the pipe is full.
+            reader = threading.Thread(target=deque, args=(process.stdout, 0), daemon=True)
             try:
                 first_line = process.stdout.readline() if process.stdout else ""
-                port = re.search(r"127\.0\.0\.1:(\d+)", first_line)
-                if port is None:
-                    process.wait()
-                    stderr_file.seek(0)
-                    raise parse_error(stderr_file.read())
-                yield f"http://127.0.0.1:{port[1]}"
+                local_port = re.search(r"127\.0\.0\.1:(\d+)", first_line)
+                if local_port is None:
+                    PortForward(0, process, stderr_file).wait()
+                reader.start()
+                yield PortForward(int(local_port[1]), process, stderr_file)
             finally:
                 process.terminate()
+                if reader.is_alive():
+                    reader.join(_EXIT_SECONDS)
 
 
 def parse_error(stderr: str) -> AgentWorldError:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
+from urllib.parse import quote
 
 import typer
 
-from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.errors import GatewayUnreachable, is_tls_failure
 from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
@@ -25,12 +27,13 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.rollout import RESTARTED_AT, validator_rollout_hold
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.app import Answer, Group, command
+from agentworld_node.cli.app import Answer, Group, app, command
 from agentworld_node.cli.bucket_restore import open_restore_job
 from agentworld_node.cli.draft_files import SAME_GENESIS_NOTE, write_draft
-from agentworld_node.cli.formats import Output, print_line
+from agentworld_node.cli.formats import Output, print_json, print_line
 from agentworld_node.cli.kubectl import WORLDS, Kubectl
-from agentworld_node.cli.kubectl_status import build_world_state, conditions_of, has_pod_condition, is_pod_running
+from agentworld_node.cli.kubectl_access import choose_pod, connect_to_pod, find_access, find_client_access
+from agentworld_node.cli.kubectl_status import build_world_state, conditions_of, is_pod_running
 from agentworld_node.cli.node_status import fetch_status_answer
 from agentworld_node.cli.operator_liveness import missing_operator_warning
 from agentworld_node.cli.options import (
@@ -44,6 +47,7 @@ from agentworld_node.cli.options import (
     RestoreFiles,
     RestoreHeight,
 )
+from agentworld_node.cli.output import errors
 from agentworld_node.cli.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.world_view import print_world
 from agentworld_node.util.input_files import read_file
@@ -78,6 +82,8 @@ async def status(
 ) -> Answer:
     """Show the status of a World and its nodes, like `agentworld status` for a local world.
 
+    For a World with TLS or tokens, the credentials are read from its Secrets, as for `kubectl agentworld run`.
+
     Examples:
         kubectl agentworld status aurora -n worlds
     """
@@ -92,18 +98,14 @@ async def status(
     )
     # A node has more recent information than the operator. If no node responds, we still print the operator's view.
     try:
-        running = [pod for pod in pods if has_pod_condition(pod, "Ready")] or [
-            pod for pod in pods if is_pod_running(pod)
-        ]
-        if not running:
-            hint = f"run `{kubectl.format_command(f'describe aw {name}')}` to see why"
-            raise NotAvailable("none of the World's nodes is running", remedy=operator_warning or hint)
-        running.sort(key=lambda pod: str(pod["metadata"]["labels"].get("app.kubernetes.io/component")) != "gateway")
-        pod = str(running[0]["metadata"]["name"])
-        with kubectl.port_forward(pod) as url:
+        access = find_access(kubectl, resource, _require_pod(kubectl, name, pods, operator_warning=operator_warning))
+        pod = access.pod
+        with connect_to_pod(kubectl, access) as url:
             try:
                 return await fetch_status_answer(url, state)
             except GatewayUnreachable as error:
+                if is_tls_failure(error):
+                    raise
                 raise NotAvailable(
                     f"pod {pod} is not responding", remedy=f"read `{kubectl.format_command(f'logs {pod}')}`"
                 ) from error
@@ -111,6 +113,84 @@ async def status(
         if output is not Output.json:
             print_world(state)
         raise
+
+
+def _require_pod(
+    kubectl: Kubectl, world: str, pods: Sequence[Mapping[str, Any]], *, operator_warning: str = ""
+) -> Mapping[str, Any]:
+    """Return the pod to connect to, or raise NotAvailable if none is running."""
+    pod = choose_pod(pods)
+    if pod is None:
+        hint = f"run `{kubectl.format_command(f'describe aw {world}')}` to see why"
+        raise NotAvailable("none of the World's nodes is running", remedy=operator_warning or hint)
+    return pod
+
+
+@command(plugin)
+def run(
+    world: Annotated[str, typer.Argument(metavar="WORLD", help="The name of the World.")],
+    words: Annotated[
+        list[str], typer.Argument(metavar="COMMAND...", help="An `agentworld` command and its options, after `--`.")
+    ],
+    node: Annotated[str | None, typer.Option("--node", help="The pod to connect to. Default: a ready gateway.")] = None,
+    namespace: Namespace = "",
+    context: Context = "",
+    output: OutputOption = Output.table,
+) -> None:
+    """Run an `agentworld` command on this machine against a World, through a port forward.
+
+    For a World with TLS or tokens, the command uses the node's internal port if you may read the Secret WORLD-internal.
+    That port also serves the audit log, peers and governance. Otherwise it uses the client port, with AGENTWORLD_TOKEN
+    or the strongest token whose Secret you may read. It needs no CA file.
+
+    Examples:
+        kubectl agentworld run aurora -- verify
+        kubectl agentworld run aurora --node aurora-0 -- network peers
+    """
+    kubectl = Kubectl(namespace=namespace, context=context)
+    resource = kubectl.world(world)
+    pods = kubectl.read("pods", _node_selector(world))["items"]
+    names = [pod["metadata"]["name"] for pod in pods]
+    if node is not None and node not in names:
+        remedy = f"specify {' or '.join(names)}" if names else None
+        raise NotFound(f"{world} has no such pod", field="--node", value=node, remedy=remedy)
+    if node is not None and not is_pod_running(pods[names.index(node)]):
+        raise NotAvailable("the pod is not running", field="--node", value=node, remedy="choose another pod")
+    pod = _require_pod(kubectl, world, pods) if node is None else pods[names.index(node)]
+    access = find_access(kubectl, resource, pod)
+    if access.note and output is not Output.json:
+        errors.print(f"note: {access.note}", markup=False)
+    with connect_to_pod(kubectl, access) as url:
+        # The command runs in this process, so that the credentials appear in no argument and no environment.
+        os.environ["AGENTWORLD_GATEWAY"] = url
+        app([*words, "--output=json"] if output is Output.json else words, prog_name="agentworld")
+
+
+@command(plugin)
+def ui(
+    world: Name = None, namespace: Namespace = "", context: Context = "", output: OutputOption = Output.table
+) -> None:
+    """Print a link to a World's web UI, and forward a local port to it until Ctrl-C.
+
+    For a World with tokens, the link contains AGENTWORLD_TOKEN or the strongest token whose Secret you may read, so do
+    not pass it on. With TLS, the browser warns that the certificate is for another host name.
+
+    Examples:
+        kubectl agentworld ui aurora
+    """
+    kubectl = Kubectl(namespace=namespace, context=context)
+    resource = kubectl.world(world)
+    name = str(resource["metadata"]["name"])
+    pod = _require_pod(kubectl, name, kubectl.read("pods", _node_selector(name))["items"])
+    access = find_client_access(kubectl, resource, pod)
+    with kubectl.port_forward(access.pod, access.port) as forward:
+        token = access.credentials.token
+        link = f"{access.url(forward.port)}/" + (f"#token={quote(token, safe='')}" if token else "")
+        if output is Output.json:
+            print_json({"world": name, "url": link})
+        else:
+            print_line(f"open the web UI{f' {access.note}' if access.note else ''} (Ctrl-C to stop): {link}")
+        forward.wait()
 
 
 @command(plugin)

@@ -89,6 +89,7 @@ def build_world_state(
         problems=tuple(problems),
         notes=tuple(note for note in notes if note not in problems),
         conditions=tuple(conditions_of(world)),
+        access=status.get("access") or {},
     )
 
 

@@ -40,6 +40,10 @@ if words[0] in found["refuses"]:
     sys.exit(found["refuses"][words[0]])
 if words[:2] == ["get", "configmap"]:
     print(json.dumps(found["objects"]["configmap"]))
+elif words[:2] == ["get", "secret"]:
+    if words[2] not in found["secrets"]:
+        sys.exit(f"Error from server (Forbidden): secrets {{words[2]}} is forbidden")
+    print(json.dumps({{"data": found["secrets"][words[2]]}}))
 elif words[0] == "patch":
     (home / "patched.json").write_text(sys.stdin.read())
 elif words[0] == "get":
@@ -48,8 +52,10 @@ elif words[0] == "get":
         sys.exit(found["refuses"][kinds[-1]])
     print(json.dumps({{"items": [item for kind in kinds for item in found["objects"].get(kind, [])]}}))
 elif words[0] == "port-forward":
-    print(f"Forwarding from 127.0.0.1:{{found['port']}} -> 8080", flush=True)
-    time.sleep(60)
+    port = found["internal_port" if words[2] == ":8081" else "port"]
+    print(f"Forwarding from 127.0.0.1:{{port}} -> {{words[2][1:]}}", flush=True)
+    time.sleep(found.get("forward_seconds", 60))
+    sys.exit("error: lost connection to pod")
 elif words[0] == "apply":
     (home / "applied.json").write_text(sys.stdin.read())
     print("applied")
@@ -65,7 +71,7 @@ class Cluster:
 
     def __init__(self, home: Path):
         self._home = home
-        self.says: dict[str, Any] = {"objects": {}, "refuses": {}, "port": 1, "after": None}
+        self.says: dict[str, Any] = {"objects": {}, "refuses": {}, "secrets": {}, "port": 1, "after": None}
         self.operator: dict[str, Any] = {"holderIdentity": "agent-world-7d9-x2x", "renewTime": lease_time()}
         """The spec of the Lease that shows that an operator is live in this namespace."""
         (home / "kubectl").write_text(KUBECTL)
