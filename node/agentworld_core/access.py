@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import Unauthenticated, Unauthorized
+from agentworld_core.errors import InvalidField, Unauthenticated, Unauthorized
 from agentworld_core.manifests.fields import (
     InvalidManifest,
     as_manifest,
@@ -182,10 +182,11 @@ class AccessPolicy:
         """Parse a policy, ignoring the fields that only a later release knows. Raise InvalidField if it is invalid."""
         try:
             return read_spec(AccessPolicy, prune_to_schema(AccessPolicy, data))
-        except InvalidManifest as error:
+        except InvalidField as error:
+            violation = error.violations[0] if isinstance(error, InvalidManifest) else error
             # The rejected value may be a whole section with a private key in it, and the error is logged.
-            error.violations[0].value = None
-            raise error.violations[0] from None
+            violation.value = None
+            raise violation from None
 
 
 @dataclass(frozen=True, kw_only=True)

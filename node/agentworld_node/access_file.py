@@ -7,6 +7,7 @@ import functools
 import logging
 import ssl
 from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -31,7 +32,15 @@ log = logging.getLogger(__name__)
 
 def read_access_policy(path: Path) -> AccessPolicy:
     """Read an access file. Raises InvalidField if it is unreadable or malformed."""
-    return read_json(path, "--access-file", AccessPolicy.from_dict)
+
+    def parse(data: Any) -> AccessPolicy:
+        try:
+            return AccessPolicy.from_dict(data)
+        except InvalidField as error:
+            remedy = "let the operator or `agentworld up` write this file"
+            raise InvalidField(f"is invalid: {error}", field="--access-file", value=path, remedy=remedy) from None
+
+    return read_json(path, "--access-file", parse)
 
 
 class AccessFile:

@@ -18,8 +18,9 @@ from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import Connection
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
-# OpenSSL's memory buffers never shrink, so they get at most one record's worth of data at a time.
-_RECORD_BYTES = 16 * 1024
+# OpenSSL's memory buffers never shrink, so they get data in small slices. Whole records would add 40 KiB to a connection.
+_SLICE_BYTES = 4 * 1024
+_MAX_RECORD_BYTES = 16 * 1024
 _HANDSHAKE_RECORD = b"\x16"
 
 
@@ -89,8 +90,8 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         records: list[bytes] = []
         is_open = True
         try:
-            for start in range(0, len(data), _RECORD_BYTES):
-                is_open = is_open and self._decrypt(data[start : start + _RECORD_BYTES], records)
+            for start in range(0, len(data), _SLICE_BYTES):
+                is_open = is_open and self._decrypt(data[start : start + _SLICE_BYTES], records)
         except ssl.SSLError:
             # The client has rejected the certificate or sent invalid data. It gets OpenSSL's alert as the explanation.
             self._socket.write(self._outgoing.read())
@@ -114,7 +115,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
                 self._is_established = True
                 self._handshake_timer.cancel()
             while self._incoming.pending or self._tls.pending():
-                record = self._tls.read(_RECORD_BYTES)
+                record = self._tls.read(_MAX_RECORD_BYTES)
                 if not record:
                     return False
                 records.append(record)
@@ -144,8 +145,8 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         if self.is_closing():
             return
         view, records = memoryview(data), []
-        for start in range(0, len(view), _RECORD_BYTES):
-            self._tls.write(view[start : start + _RECORD_BYTES])
+        for start in range(0, len(view), _SLICE_BYTES):
+            self._tls.write(view[start : start + _SLICE_BYTES])
             records.append(self._outgoing.read())
         self._socket.write(b"".join(records))
 

@@ -1,0 +1,69 @@
+"""A private certificate authority for tests of TLS servers."""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import ssl
+from collections.abc import Sequence
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from agentworld_core.access import ServerCertificate
+
+
+class Authority:
+    """A CA with a new key. ``pem`` is its certificate."""
+
+    def __init__(self) -> None:
+        self._key = ec.generate_private_key(ec.SECP256R1())
+        self._name = _random_name()
+        certificate = (
+            x509.CertificateBuilder(self._name, self._name, self._key.public_key(), 1, _in_days(-400), _in_days(400))
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            .add_extension(x509.KeyUsage(*[False] * 5, True, *[False] * 3), critical=True)  # only keyCertSign
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
+            .sign(self._key, hashes.SHA256())
+        )
+        self.pem = certificate.public_bytes(Encoding.PEM).decode()
+
+    def issue(
+        self, names: Sequence[str] = ("127.0.0.1", "localhost"), *, from_day: float = -1, to_day: float = 89
+    ) -> ServerCertificate:
+        """Issue a certificate for host names and IP addresses. Its validity is given in days from now."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        validity = _in_days(from_day), _in_days(to_day)
+        certificate = (
+            x509.CertificateBuilder(
+                self._name, _random_name(), key.public_key(), x509.random_serial_number(), *validity
+            )
+            .add_extension(x509.SubjectAlternativeName(map(_alternative_name, names)), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+            .sign(self._key, hashes.SHA256())
+        )
+        return ServerCertificate(
+            chain=certificate.public_bytes(Encoding.PEM).decode(),
+            private_key=key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(),
+        )
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return a client context that trusts only this CA."""
+        return ssl.create_default_context(cadata=self.pem)
+
+
+def _random_name() -> x509.Name:
+    return x509.Name.from_rfc4514_string(f"CN={x509.random_serial_number()}")
+
+
+def _in_days(days: float) -> datetime.datetime:
+    return datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=days)
+
+
+def _alternative_name(name: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)
