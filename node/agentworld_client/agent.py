@@ -136,7 +136,7 @@ class ConnectedAgent:
 
         ``kind`` selects one or several event names, each of which may end with ``*``. ``agent`` selects the events that
         this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block. The
-        stream resumes by itself after a node restart.
+        stream resumes automatically after a node restart.
         """
         kinds: tuple[str, ...]
         if kind == "*":
