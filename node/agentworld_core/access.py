@@ -265,7 +265,10 @@ def authorize(client: Client, required: Role) -> None:
     )
 
 
-_INTERNAL_REMEDY = "use `kubectl agentworld`, or for a local world, run the command on its machine without --gateway"
+_INTERNAL_REMEDY = (
+    "use `kubectl agentworld run WORLD -- COMMAND`, or for a local world, run the command on its machine without a"
+    " token and without --gateway"
+)
 
 
 def _internal_key_required() -> Unauthenticated:
