@@ -19,8 +19,10 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.access_tokens import (
     TOKEN_KEY,
+    UNPUBLISHED_KEY,
     SecretData,
     TokenPlan,
+    is_revoked,
     parse_token,
     plan_generated_token,
     read_generated_token,
@@ -34,7 +36,7 @@ from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
 from agentworld_core.manifests.world_spec import WorldSpec
 
 CERTIFICATE_RECHECK_MS = 3_600_000
-"""The longest time between two checks whether a certificate is about to expire."""
+"""The longest time between two checks of a certificate's dates, which covers a clock that is set forward."""
 
 Revisions = Mapping[str, str | None]
 """The access revision of each running node, by name. It is empty for a node without a policy, and None if unknown."""
@@ -131,10 +133,13 @@ def _plan_token(
         if grant.name == token.name
     ]
     stored = inputs.generated.get(token.name, {})
-    if previous is not None and not published and not _has_duplicate(stored, previous):
+    is_unlisted = previous is not None and not published and not _has_duplicate(stored, previous)
+    if is_unlisted and UNPUBLISHED_KEY not in stored:
         # The token was removed from the World, and its Secret has outlived that. Its values stay revoked.
         stored = {}
     if token.name in inputs.unwritable:
+        if is_revoked(token, stored):
+            stored = {}
         plan = read_generated_token(token, secret_name, stored, now_ms=now_ms)
         return dataclasses.replace(plan, problems=(f"token {token.name}: {inputs.unwritable[token.name]}",))
     is_published_everywhere = (
@@ -143,7 +148,9 @@ def _plan_token(
         and all(revision == previous.revision for revision in inputs.revisions.values())
     )
     accepted = {grant.digest for grant in published} if is_published_everywhere else set()
-    return plan_generated_token(token, secret_name, stored, accepted=accepted, now_ms=now_ms, random_bytes=random_bytes)
+    return plan_generated_token(
+        token, secret_name, stored, accepted=accepted, is_unlisted=is_unlisted, now_ms=now_ms, random_bytes=random_bytes
+    )
 
 
 def _has_duplicate(stored: SecretData, previous: AccessPolicy) -> bool:
@@ -194,4 +201,5 @@ def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tup
     if now_ms >= facts.not_after_ms:
         problem = f"has a certificate that expired at {timestamp(facts.not_after_ms)}. Renew it"
         return keep_last(reasons.CERTIFICATE_EXPIRED, problem)
-    return certificate, "", min(facts.not_after_ms, due_ms)
+    next_change_ms = facts.warn_from_ms if now_ms < facts.warn_from_ms else facts.not_after_ms
+    return certificate, "", min(next_change_ms, due_ms)

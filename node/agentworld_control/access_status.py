@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from agentworld_client.util.certificates import describe_certificate
@@ -14,6 +14,20 @@ from agentworld_control.access_tokens import TOKEN_KEY, TokenPlan
 from agentworld_control.conditions import Condition, false, true, unknown
 from agentworld_core.access import ServerCertificate
 from agentworld_core.manifests.world_spec import WorldSpec
+
+FAULT_REASONS = (
+    reasons.IMAGE_TOO_OLD,
+    reasons.TOKEN_UNUSABLE,
+    reasons.CERTIFICATE_UNUSABLE,
+    reasons.CERTIFICATE_NOT_YET_VALID,
+    reasons.CERTIFICATE_EXPIRED,
+)
+"""The reasons that also make a world Degraded. A certificate that expires soon is only a warning."""
+
+
+def select_faults(conditions: Iterable[Condition]) -> list[Condition]:
+    """Return the results of ``access_conditions`` that also make a world Degraded."""
+    return [condition for condition in conditions if condition.reason in FAULT_REASONS]
 
 
 def access_conditions(
@@ -68,8 +82,8 @@ def _check_applied(spec: WorldSpec, plan: AccessPlan, revisions: Revisions, too_
     silent = sorted(name for name, revision in revisions.items() if revision is None)
     if too_old:
         message = (
-            f"the image of {listing(sorted(too_old))} is too old for TLS, tokens and a closed peer network, so the world"
-            " is not protected. Set a newer image, or remove spec.image to use the operator's default"
+            f"the image of {listing(sorted(too_old))} is too old for TLS, tokens and a closed peer network, so the"
+            " world is not protected. Set a newer image, or remove spec.image to use the operator's default"
         )
         return false(kind, reasons.IMAGE_TOO_OLD, message)
     waits = []
@@ -94,7 +108,7 @@ def _check_applied(spec: WorldSpec, plan: AccessPlan, revisions: Revisions, too_
 def _check_certificate(certificate: ServerCertificate, reason: str, *, now_ms: int) -> Condition:
     kind = reasons.CERTIFICATE_VALID
     if not certificate.chain:
-        return false(kind, reason, f"{certificate.problem}. Until then, gateways and observers accept no clients")
+        return false(kind, reason, f"{certificate.problem}. Until then, no client can connect with TLS")
     facts = describe_certificate(certificate.chain)
     expiry = timestamp(facts.not_after_ms)
     if certificate.problem:

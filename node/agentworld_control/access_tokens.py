@@ -9,11 +9,11 @@ the World can bring an old value back.
 from __future__ import annotations
 
 import base64
-import codecs
 import dataclasses
 import re
 from collections.abc import Callable, Collection, Mapping
 
+from agentworld_client.util import secret_files
 from agentworld_client.util.clock import parse_time, timestamp
 from agentworld_core.access import TokenGrant, token_digest
 from agentworld_core.dataclass import dataclass
@@ -30,8 +30,9 @@ GENERATION_KEY = "generation"
 """The entry of a generated Secret that holds the generation of the value under ``token``."""
 ROTATED_AT_KEY = "rotatedAt"
 """The entry of a generated Secret that holds the start of the overlap."""
+UNPUBLISHED_KEY = "unpublished"
+"""The entry that marks a new Secret until the policy lists its token. It tells it from that of a removed token."""
 
-_TOKEN = re.compile(rb"[!-~]{16,1024}")
 _FORMAT = "16 to 1024 visible ASCII characters without spaces, such as the output of `openssl rand -hex 32`"
 
 
@@ -58,8 +59,7 @@ def token_secret_name(world_name: str, token_name: str) -> str:
 
 def parse_token(entry: bytes) -> str:
     """Return the token in a Secret entry without a BOM and surrounding whitespace, or an empty string if malformed."""
-    value = entry.removeprefix(codecs.BOM_UTF8).strip()
-    return value.decode() if _TOKEN.fullmatch(value) else ""
+    return secret_files.parse_token(entry) or ""
 
 
 def read_referenced_token(token: TokenSpec, reference: SecretEntry, data: SecretData | None) -> TokenPlan:
@@ -106,15 +106,18 @@ def plan_generated_token(
     stored: SecretData,
     *,
     accepted: Collection[str],
+    is_unlisted: bool,
     now_ms: int,
     random_bytes: Callable[[int], bytes],
 ) -> TokenPlan:
-    """Take the next step in the life of a generated token. ``accepted`` has the digests that all nodes accept."""
+    """Take the next step in the life of a generated token.
+
+    ``accepted`` has the digests that all nodes accept. ``is_unlisted`` means that a policy exists and lacks the token.
+    """
     data, generation = dict(stored), str(token.generation).encode()
     is_rotating = token.generation > _read_generation(token, stored)
     staged = parse_token(stored.get(NEXT_KEY, b""))
-    # A rotation without an overlap is a revocation, which must not wait for a node that does not respond.
-    if not parse_token(stored.get(TOKEN_KEY, b"")) or (is_rotating and token.overlap_ms == 0):
+    if not parse_token(stored.get(TOKEN_KEY, b"")) or is_revoked(token, stored):
         data = {TOKEN_KEY: _create_value(random_bytes), GENERATION_KEY: generation}
     elif not is_rotating:
         # A lower generation is recorded as well, so that the next increase rotates the token.
@@ -124,6 +127,9 @@ def plan_generated_token(
         data[NEXT_KEY] = _create_value(random_bytes)
     elif token_digest(staged) in accepted:
         data = {TOKEN_KEY: stored[NEXT_KEY], PREVIOUS_KEY: stored[TOKEN_KEY], GENERATION_KEY: generation}
+    data.pop(UNPUBLISHED_KEY, None)
+    if is_unlisted:
+        data[UNPUBLISHED_KEY] = b"true"
     if PREVIOUS_KEY in data:
         data.setdefault(ROTATED_AT_KEY, timestamp(now_ms).encode())
     if PREVIOUS_KEY not in data or now_ms >= _overlap_end_ms(token, data):
@@ -131,6 +137,11 @@ def plan_generated_token(
         data.pop(ROTATED_AT_KEY, None)
     plan = read_generated_token(token, secret_name, data, now_ms=now_ms)
     return plan if data == stored else dataclasses.replace(plan, write=data)
+
+
+def is_revoked(token: TokenSpec, stored: SecretData) -> bool:
+    """Return whether the stored values are rotated without an overlap. Such a revocation waits for no node."""
+    return token.overlap_ms == 0 and token.generation > _read_generation(token, stored)
 
 
 def _grant(token: TokenSpec, value: str, *, expires_at: int = 0) -> TokenGrant:

@@ -112,7 +112,7 @@ ROTATING = "Rotating"
 RECONCILING = "Reconciling"
 
 #: World (False): The manifest cannot take effect until you fix the cause, so deployment tools report a failure. The
-#: operator keeps retrying. The condition is `Unknown` while a new problem may still end by itself.
+#: operator keeps retrying. The condition is `Unknown` while a new problem may still be temporary.
 #: Validator (False): The validator cannot start, or a change cannot be applied to it.
 #: MembershipKey (False): The key cannot be created, rotated or revoked.
 #: WorldModule (False): The module cannot be built or deployed, or was changed by hand.
@@ -281,6 +281,11 @@ UNSCHEDULABLE = "Unschedulable"
 #: Action: Correct the World's spec, or change the quota or policy. The operator retries automatically.
 OBJECTS_REFUSED = "ObjectsRefused"
 
+#: The Ingress or HTTPRoute that `spec.gateway` asks for cannot be written, or its Gateway refuses it. The nodes are not
+#: affected.
+#: Action: Follow the message. See docs/operations/exposing-a-world.md.
+ROUTE_FAILED = "RouteFailed"
+
 #: The CA bundle is missing or invalid, or a pod template refers to a ConfigMap, Secret or entry that does not exist.
 #: Action: Create or correct the object that the message names.
 REFERENCE_UNUSABLE = "ReferenceUnusable"
@@ -413,7 +418,7 @@ SUPERVISOR_FAILED = "SupervisorFailed"
 
 #: The operator has failed to reconcile the World for a minute. Conditions that were healthy are `Unknown`, and the rest
 #: of the status is outdated. The reason remains until a reconcile succeeds. If the operator cannot acquire its Lease,
-#: it only emits an event.
+#: it only emits an event. A WorldModule has this reason when its own reconcile fails, and stalls if that continues.
 #: Action: Fix the error in the message.
 #: Event: Warning.
 RECONCILE_FAILED = "ReconcileFailed"

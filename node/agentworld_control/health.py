@@ -34,13 +34,20 @@ _HEALTHY_STATUS = {
 }
 """The condition types of a World, each with the status that it has when the world is healthy."""
 
+_OPTIONAL_HEALTHY_STATUS = {
+    reasons.ACCESS_APPLIED: TRUE,
+    reasons.CERTIFICATE_VALID: TRUE,
+    reasons.EXPOSED_UNPROTECTED: FALSE,
+}
+"""The healthy status of the condition types that only a protected or an exposed World has."""
+
 
 def is_expected(condition: Mapping[str, Any]) -> bool:
     """Return whether a stored condition of a World is healthy and needs no attention from the user."""
     status = str(condition["status"])
     # With these reasons Progressing is False, as in a healthy World, although the user has to act.
     needs_user = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
-    return _HEALTHY_STATUS.get(str(condition["type"]), status) == status and not needs_user
+    return (_HEALTHY_STATUS | _OPTIONAL_HEALTHY_STATUS).get(str(condition["type"]), status) == status and not needs_user
 
 
 _NODE_DEPENDENT_TYPES = (
@@ -51,6 +58,8 @@ _NODE_DEPENDENT_TYPES = (
     reasons.REVOCATIONS_CONVERGED,
     reasons.ALERTS_DELIVERED,
     reasons.FAULT_TOLERANT,
+    reasons.ACCESS_APPLIED,
+    reasons.CERTIFICATE_VALID,
 )
 """The condition types that depend on the nodes' status reports."""
 

@@ -63,6 +63,8 @@ KINDS = {
     "Deployment": Kind("apps/v1", "deployments"),
     "PodDisruptionBudget": Kind("policy/v1", "poddisruptionbudgets"),
     "NetworkPolicy": Kind("networking.k8s.io/v1", "networkpolicies"),
+    "Ingress": Kind("networking.k8s.io/v1", "ingresses"),
+    "HTTPRoute": Kind("gateway.networking.k8s.io/v1", "httproutes"),
     "Role": Kind("rbac.authorization.k8s.io/v1", "roles"),
     "RoleBinding": Kind("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Lease": Kind("coordination.k8s.io/v1", "leases"),
@@ -73,6 +75,8 @@ REQUIRED_KINDS = ("World", "Validator", "MembershipKey")
 OWN_KINDS = (*REQUIRED_KINDS, "WorldModule")
 CHILD_KINDS = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
 """The kinds of objects that the operator creates for a World."""
+OPTIONAL_KINDS = ("Ingress", "HTTPRoute")
+"""The child kinds that a cluster may lack, or that the operator may have no permission for."""
 
 
 @dataclass(frozen=True, kw_only=True)

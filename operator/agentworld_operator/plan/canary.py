@@ -14,7 +14,7 @@ from typing import Any
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import Metadata
-from agentworld_operator.plan.pod_state import PULL_FAILURES
+from agentworld_operator.plan.pod_state import ACCESS_FILE_OPTION, PULL_FAILURES, is_protected, rejects_access_file
 from agentworld_operator.plan.pods import (
     EXTRA_VOLUME_PREFIX,
     NO_DATA_ANNOTATIONS,
@@ -76,20 +76,22 @@ def canary_pod(
     mounts = [mount for mount in container["volumeMounts"] if mount["name"].startswith(EXTRA_VOLUME_PREFIX)]
     volumes = [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume]
     volumes += [volume for volume in spec["volumes"] if volume["name"].startswith(EXTRA_VOLUME_PREFIX)]
+    version_check = {
+        **{key: container[key] for key in copied_fields},
+        "args": ["version"],
+        "env": environment,
+        "resources": resources,
+        **({"volumeMounts": mounts} if mounts else {}),
+    }
+    # An image that does not know the option fails before it prints the help.
+    option_check = {**version_check, "name": "access", "args": ["node", ACCESS_FILE_OPTION, "unused", "--help"]}
     overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
-        "containers": [
-            {
-                **{key: container[key] for key in copied_fields},
-                "args": ["version"],
-                "env": environment,
-                "resources": resources,
-                **({"volumeMounts": mounts} if mounts else {}),
-            }
-        ],
+        "initContainers": [option_check] if is_protected(desired) else None,
+        "containers": [version_check],
         "volumes": volumes,
         # With pod anti-affinity, the running pod would repel the canary, although it will not repel its successor.
         "affinity": {key: value for key, value in spec.get("affinity", {}).items() if key != "podAntiAffinity"},
@@ -138,14 +140,16 @@ def is_expired(canary: Object, *, now_ms: int) -> bool:
 def describe_failure(canary: Object) -> str:
     """Return why a canary has failed or cannot start, or an empty string if it shows no problem so far."""
     status, image = canary.get("status") or {}, image_of(canary)
-    for container in status.get("containerStatuses") or []:
+    if rejects_access_file(canary):
+        return f"the image {image} is too old for TLS, tokens and a closed peer network"
+    for container in [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]:
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
             return f"the image {image} cannot be pulled"
         if waiting.get("reason", "ContainerCreating") not in ("ContainerCreating", "PodInitializing"):
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
         terminated = (container.get("state") or {}).get("terminated") or {}
-        if status.get("phase") == "Failed":
+        if status.get("phase") == "Failed" and terminated.get("exitCode") != 0:
             output = " ".join(str(terminated.get("message") or "").split())[-300:]
             failure = f"the image {image} failed to run a node (exit code {terminated.get('exitCode')})"
             return f"{failure}: {output}" if output else failure

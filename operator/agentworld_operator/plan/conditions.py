@@ -7,15 +7,18 @@ their order matters. Degraded is the exception: its message lists all of its fin
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 from agentworld_client.status import NO_KEYS
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
+from agentworld_control.access_status import select_faults
 from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
+from agentworld_operator.plan.access import exposure_findings
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.kstatus import Progress
 from agentworld_operator.plan.progress import world_progress
@@ -37,7 +40,10 @@ def world_conditions(
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
     findings = [*_artifact_findings(facts, findings), *findings, *deadlines.overdue]
-    return merge_findings(findings), list(deadlines.waits), world_progress(facts, [*findings, *cluster_waits])
+    # Only a protected or an exposed World has these conditions.
+    optional = [*facts.access_conditions, *islice(exposure_findings(facts.topology.world.spec), 1)]
+    progress = world_progress(facts, [*findings, *cluster_waits, *optional])
+    return [*merge_findings(findings), *optional], list(deadlines.waits), progress
 
 
 def _artifact_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
@@ -93,6 +99,7 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
         yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer_wait)
     for reason, message in _cluster_faults(facts):
         yield true(reasons.DEGRADED, reason, message)
+    yield from (true(reasons.DEGRADED, item.reason, item.message) for item in select_faults(facts.access_conditions))
 
 
 def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
@@ -128,6 +135,8 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
             yield reason, "; ".join(messages)
     if facts.agent_seed_problems:
         yield reasons.AGENT_KEYS_MISSING, f"spec.agentKeySecrets: {'. Also, '.join(facts.agent_seed_problems)}"
+    if facts.route_problems:
+        yield reasons.ROUTE_FAILED, ". Also, ".join(facts.route_problems)
     # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
     # the keys in a bucket evidently depends on them being there.
     restore, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem

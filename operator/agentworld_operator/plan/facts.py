@@ -8,6 +8,7 @@ from typing import Any
 
 from agentworld_client.status import CONTINUE_AT, Head, StorageSummary
 from agentworld_control import conditions as reasons
+from agentworld_control.conditions import Condition
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -65,10 +66,16 @@ class WorldFacts(ObservedWorld):
     """The reason and message for each validator whose volume is nearly full or stuck."""
     agent_seed_problems: tuple[str, ...]
     """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
+    route_problems: tuple[str, ...] = ()
+    """A message for each failure of the World's Ingress or HTTPRoute."""
     rollout_step: RolloutStep | None
     """The validator that the rollout is replacing, or its reason for waiting. None if no rollout is in progress."""
     replay_rows: Sequence[Mapping[str, Any]]
     """The new ``status.replay``: the alert counters of each validator."""
+    access_conditions: Sequence[Condition] = ()
+    """AccessApplied and CertificateValid, if the World has them."""
+    access_status: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    """The new ``status.access``."""
 
     @property
     def storage(self) -> StorageSummary:

@@ -4,7 +4,7 @@ kstatus first compares ``observedGeneration``, then looks for Reconciling or Sta
 neither, a Ready condition that is not True still means "in progress". A resource that is stopped on purpose therefore
 has no Ready condition: False would make the tools wait forever, and True would tell clients that it can be used.
 
-Helm fails as soon as it sees Stalled, so a fault must first outlast a grace period. Many faults end by themselves:
+Helm fails as soon as it sees Stalled, so a fault must first outlast a grace period. Many faults are temporary:
 a Secret is applied a moment after its World, or a failing pod belongs to the manifest that has just been corrected.
 Stalled is Unknown during the grace period, and its ``lastTransitionTime`` records the start across operator restarts.
 """
@@ -29,8 +29,9 @@ OUTAGE_REASONS = (
     reasons.QUORUM_LOST,
     reasons.NODES_NOT_READY,
     reasons.NODES_UNREACHABLE,
+    reasons.CERTIFICATE_UNUSABLE,
 )
-"""The faults with a longer grace period, because an autoscaler or a rebooting machine needs minutes to end them."""
+"""The faults with a longer grace period, because an autoscaler, a reboot or an issuer needs minutes to end them."""
 
 
 @dataclass(frozen=True, kw_only=True)

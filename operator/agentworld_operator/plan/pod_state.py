@@ -10,12 +10,17 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from agentworld_client.credentials import Credentials
 from agentworld_control import conditions as reasons
+from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources.objects import Object, is_deleting, name_of, uid_of
 from agentworld_operator.resources.status import milliseconds_of
+
+INTERNAL_PORT_NAME = "internal"
+ACCESS_FILE_OPTION = "--access-file"
 
 PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImageInspectError")
 _CRASHES = ("CrashLoopBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError")
@@ -44,7 +49,7 @@ class PodState:
     - ``started``: its containers have passed their startup probes, so its node has answered;
     - ``was_ready``: it has been ready at some time since its container last started;
     - ``has_run``: it has left the phase Pending;
-    - ``address``: the ``host:port`` of its HTTP API, or an empty string;
+    - ``address``: the ``host:port`` of its HTTP API, or an empty string. It has the internal port if there is one;
     - ``kube_node`` and ``host_ip``: the name and address of the Kubernetes node that it runs on;
     - ``reason`` and ``message``: why it cannot run, or empty strings.
     """
@@ -65,6 +70,10 @@ class PodState:
     message: str = ""
     stranded_claim: str = ""
     """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
+    is_protected: bool = False
+    """Whether the pod has an access file and an internal port. During a rollout, only some pods of a World do."""
+    credentials: Credentials | None = None
+    """The credentials for the internal port, which ``KubernetesBackend`` adds."""
 
 
 def read_pod_state(name: str, pod: Object | None, *, template: str = "its template", volume_node: str = "") -> PodState:
@@ -81,8 +90,10 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
     containers = status.get("containerStatuses") or []
+    port = INTERNAL_PORT if is_protected(pod) else HTTP_PORT
     return PodState(
         name=name_of(pod),
+        is_protected=is_protected(pod),
         uid=uid_of(pod),
         since_ms=_since_ms(pod["metadata"]),
         exists=not is_deleting(pod),
@@ -91,13 +102,28 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
         has_run=status.get("phase", "Pending") != "Pending",
         ready=conditions.get("Ready", {}).get("status") == "True" and not is_deleting(pod),
         finished=status.get("phase") in ("Succeeded", "Failed"),
-        address=host_port(ip, HTTP_PORT) if ip else "",
+        address=host_port(ip, port) if ip else "",
         kube_node=str((pod.get("spec") or {}).get("nodeName") or ""),
         host_ip=str(status.get("hostIP") or ""),
         reason=reason,
         message=message,
         stranded_claim=claim_of(pod) if reason and stranded_since_ms(pod) is not None else "",
     )
+
+
+def is_protected(pod: Mapping[str, Any]) -> bool:
+    """Return whether a pod or pod template runs a node with an access file and an internal port."""
+    containers = [item for item in (pod.get("spec") or {}).get("containers") or [] if item.get("name") == "node"]
+    return any(port.get("name") == INTERNAL_PORT_NAME for item in containers for port in item.get("ports") or [])
+
+
+def rejects_access_file(pod: Object) -> bool:
+    """Return whether a container of a pod has failed because its image does not know the option for the access file."""
+    status = pod.get("status") or {}
+    containers = [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]
+    states = [container.get(field) or {} for container in containers for field in ("state", "lastState")]
+    outputs = [str((state.get("terminated") or {}).get("message")) for state in states]
+    return not is_deleting(pod) and any(f"No such option: {ACCESS_FILE_OPTION}" in output for output in outputs)
 
 
 RESTART_GRACE_MS = 180_000

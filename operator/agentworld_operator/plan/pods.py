@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from agentworld_core.access import ACCESS_FILE, INTERNAL_PORT
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
@@ -19,6 +20,7 @@ from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, follower_spec
 from agentworld_operator.plan import files
 from agentworld_operator.plan.pod_inputs import variable_revisions
+from agentworld_operator.plan.pod_state import ACCESS_FILE_OPTION, INTERNAL_PORT_NAME
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     NODE_ID,
@@ -71,6 +73,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     template = topology.validator(node.name).spec
     meta = metadata(world, node.name, component="validator", validator=node.name)
     meta["labels"] = {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"]}
+    meta["labels"] |= _protection_label(topology)
     meta["annotations"] = {
         **NO_MESH_ANNOTATIONS,
         **template.pod_annotations,
@@ -78,20 +81,16 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         TEMPLATE_HASH: template_hash(topology, node, image),
         NODE_ID: node.node_id,
     }
-    identity = template.identity.secret_ref
     volumes = [
         {"name": "data", "persistentVolumeClaim": {"claimName": claim}},
         *_config_volumes(world.name, f"{node.name}.json"),
         _secret_volume("keys", objects.key_dir_secret(node.name)),
-        _secret_volume(
-            "identity",
-            identity.name if identity else objects.identity_secret(node.name),
-            {"key": identity.key if identity else files.IDENTITY_FILE, "path": files.IDENTITY_FILE},
-        ),
+        _identity_volume(topology, node),
         # This volume is present even if no sink needs a Secret yet, because volumes cannot be added to a running pod.
         _secret_volume("sinks", objects.sinks_secret(world.name), optional=True),
         _TOKEN_VOLUME,
         {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+        *_access_volumes(topology),
         *_with_prefix(template.volumes),
     ]
     mounts = [
@@ -111,6 +110,15 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         **_common_pod_spec(topology, template, "validator", image),
     }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}
+
+
+def _identity_volume(topology: Topology, node: NodePlan) -> dict[str, Any]:
+    identity = topology.validator(node.name).spec.identity.secret_ref
+    return _secret_volume(
+        "identity",
+        identity.name if identity else objects.identity_secret(node.name),
+        {"key": identity.key if identity else files.IDENTITY_FILE, "path": files.IDENTITY_FILE},
+    )
 
 
 def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
@@ -149,6 +157,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             {"name": "data", "emptyDir": {}},
             *_config_volumes(world.name, file),
             {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+            *_access_volumes(topology),
             *_with_prefix(template.volumes),
         ],
         **_common_pod_spec(topology, template, kind, image),
@@ -165,7 +174,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
         restarted["agentworld.dev/inputs-hash"] = digest_of(inputs)
     pod_template = {
         "metadata": {
-            "labels": {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"]},
+            "labels": {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"], **_protection_label(topology)},
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
                 **NO_DATA_ANNOTATIONS,
@@ -193,6 +202,10 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     }
 
 
+def _protection_label(topology: Topology) -> dict[str, str]:
+    return {objects.PROTECTED_LABEL: "true"} if topology.world.spec.is_protected else {}
+
+
 def needs_service_account(template: PodTemplate) -> bool:
     """Return whether followers need their own ServiceAccount. They must not get a token of the namespace's default."""
     return bool(template.service_account_annotations) or any(volume.projected for volume in template.volumes)
@@ -201,7 +214,8 @@ def needs_service_account(template: PodTemplate) -> bool:
 def genesis_pod(topology: Topology, image: Image) -> Object:
     """Build the temporary observer pod that fetches the genesis of a shared world from ``spec.join.peers``.
 
-    It is scheduled according to the gateways' pod template.
+    It is scheduled according to the gateways' pod template. In a protected World, it has the network identity of the
+    first validator, which is not running yet. Parties with a closed peer network can then list its peer id.
     """
     world, join, template = topology.world, topology.world.spec.join, topology.world.spec.gateway.template
     assert join is not None
@@ -213,7 +227,12 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
     container["startupProbe"] = _probe("/livez", period=2, failures=150)
     container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
-    spec = {"hostname": "genesis", "containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]}
+    volumes: list[dict[str, Any]] = [{"name": "tmp", "emptyDir": {}}]
+    if world.spec.is_protected and topology.members:
+        container["args"] = [*args, f"--identity-file={files.IDENTITY_DIR}/{files.IDENTITY_FILE}"]
+        container["volumeMounts"].append({"name": "identity", "mountPath": files.IDENTITY_DIR, "readOnly": True})
+        volumes.append(_identity_volume(topology, topology.members[0]))
+    spec = {"hostname": "genesis", "containers": [container], "volumes": volumes}
     spec |= _common_pod_spec(topology, template, "genesis", image)
     meta = metadata(world.metadata, objects.genesis_pod(world.name), component="genesis")
     meta["labels"] |= NO_MESH_LABELS
@@ -256,6 +275,8 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
             config,
             *restarts,
             *variable_revisions(topology, template),
+            # The content of the access file is left out, because nodes reload it.
+            *(["protected"] if topology.world.spec.is_protected else []),
         ]
     )
 
@@ -268,19 +289,24 @@ def image_of(template: Mapping[str, Any]) -> str:
 def _node_container(
     topology: Topology, image: Image, template: PodTemplate, config: str, mounts: list[dict[str, Any]]
 ) -> dict[str, Any]:
+    args = ["node", "--config", f"{files.CONFIG_DIR}/{config}"]
+    ports = {"p2p": topology.world.spec.network.port, "http": files.HTTP_PORT}
+    internal = topology.world.spec.is_protected
+    if internal:
+        # These are arguments on purpose. An older image rejects them, instead of running without protection.
+        args += [ACCESS_FILE_OPTION, f"{files.ACCESS_DIR}/{ACCESS_FILE}", "--internal-port", str(INTERNAL_PORT)]
+        ports[INTERNAL_PORT_NAME] = INTERNAL_PORT
+        mounts = [*mounts, {"name": "access", "mountPath": files.ACCESS_DIR, "readOnly": True}]
     return {
-        **_container(topology, image, template, "node", ["node", "--config", f"{files.CONFIG_DIR}/{config}"]),
-        "ports": [
-            {"name": "p2p", "containerPort": topology.world.spec.network.port, "protocol": "TCP"},
-            {"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"},
-        ],
+        **_container(topology, image, template, "node", args),
+        "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in ports.items()],
         # This puts the end of the log into the pod's status, from which the operator reports why a node crashed.
         "terminationMessagePolicy": "FallbackToLogsOnError",
         # Python's imports are slow on a busy machine. Once a node is loading its data, it answers /livez, however long
         # the loading takes.
-        "startupProbe": _probe("/livez", period=2, failures=150),
-        "livenessProbe": _probe("/livez", period=10, failures=6),
-        "readinessProbe": _probe("/readyz", period=3, failures=3),
+        "startupProbe": _probe("/livez", period=2, failures=150, internal=internal),
+        "livenessProbe": _probe("/livez", period=10, failures=6, internal=internal),
+        "readinessProbe": _probe("/readyz", period=3, failures=3, internal=internal),
         "volumeMounts": [*mounts, *_with_prefix(template.volume_mounts)],
     }
 
@@ -374,6 +400,11 @@ def _config_volumes(world: str, config: str) -> list[dict[str, Any]]:
     ]
 
 
+def _access_volumes(topology: Topology) -> list[dict[str, Any]]:
+    world = topology.world
+    return [_secret_volume("access", objects.access_secret(world.name))] if world.spec.is_protected else []
+
+
 def _secret_volume(
     volume: str, secret: str, item: Mapping[str, str] | None = None, *, optional: bool = False
 ) -> dict[str, Any]:
@@ -385,9 +416,10 @@ def _secret_volume(
     return {"name": volume, "secret": source}
 
 
-def _probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
+def _probe(path: str, *, period: int, failures: int, internal: bool = False) -> dict[str, Any]:
+    port, scheme = (INTERNAL_PORT_NAME, "HTTPS") if internal else ("http", "HTTP")
     return {
-        "httpGet": {"path": path, "port": "http", "scheme": "HTTP"},
+        "httpGet": {"path": path, "port": port, "scheme": scheme},
         "periodSeconds": period,
         "timeoutSeconds": 5,
         "failureThreshold": failures,

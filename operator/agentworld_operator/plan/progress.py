@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, true
+from agentworld_control.conditions import FALSE, TRUE, UNKNOWN, Condition, true
 from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.facts import WorldFacts
@@ -24,7 +24,12 @@ _BLOCKING_REASONS = (
     reasons.FOREIGN_OBJECT,
     reasons.AGENT_KEYS_MISSING,
     reasons.OBJECTS_REFUSED,
+    reasons.ROUTE_FAILED,
     reasons.REFERENCE_UNUSABLE,
+    reasons.IMAGE_TOO_OLD,
+    reasons.TOKEN_UNUSABLE,
+    reasons.CERTIFICATE_NOT_YET_VALID,
+    reasons.CERTIFICATE_EXPIRED,
     reasons.IMAGE_PULL_FAILED,
     reasons.NODE_CRASHING,
     reasons.VOLUME_STUCK,
@@ -43,7 +48,10 @@ def world_progress(facts: WorldFacts, findings: Sequence[Condition]) -> Progress
     """Return the progress of a World. ``findings`` are all candidates for its conditions, before they are merged."""
     spec = facts.topology.world.spec
     if spec.paused:
-        return Progress(idle_reason=reasons.PAUSED, is_stopped=_is_world_stopped(facts))
+        # A deployment that succeeds must not leave a revoked token valid.
+        is_stopped = _is_world_stopped(facts)
+        unapplied = [item for item in facts.access_conditions if item.reason == reasons.PAUSED and not is_stopped]
+        return Progress(work=unapplied, idle_reason=reasons.PAUSED, is_stopped=is_stopped)
     faults = _select_faults(facts, [item for item in findings if item.type in (reasons.DEGRADED, reasons.READY)])
     if facts.blocker and facts.blocker[0] != reasons.STARTING:
         faults.insert(0, true(reasons.STALLED, *facts.blocker))
@@ -65,6 +73,8 @@ def _world_work(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Co
         (reasons.PROGRESSING, TRUE),
         (reasons.REVOCATIONS_CONVERGED, FALSE),
         (reasons.DIRECTORY_CONVERGED, FALSE),
+        (reasons.ACCESS_APPLIED, FALSE),
+        (reasons.ACCESS_APPLIED, UNKNOWN),
     ):
         yield from (item for item in findings if (item.type, item.status) == unfinished)
     if deployments := facts.cluster.updating_deployments:

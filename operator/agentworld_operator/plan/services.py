@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeGuard
 
+from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.world_spec import ObserverServiceSpec, ServiceSpec
 from agentworld_core.membership.directory import is_quorum
@@ -57,24 +58,25 @@ def follower_kinds(topology: Topology) -> list[str]:
 
 
 def follower_service(topology: Topology, kind: str) -> Object:
-    """Build the Service of the gateways, which clients use, or that of the observers."""
+    """Build the Service of the gateways, which clients use, or that of the observers. It omits the internal port."""
     world = topology.world
     service = follower_spec(world, kind).service
     meta = metadata(world.metadata, objects.follower_name(world.name, kind), component=kind)
     meta["annotations"] = {**service.annotations, **meta["annotations"]}
-    ports = [{"name": "http", "port": service.port, "targetPort": "http", "protocol": "TCP"}]
+    client_port: Object = {"name": "http", "port": service.port, "targetPort": "http", "protocol": "TCP"}
+    if world.spec.gateway.tls is not None:
+        client_port["appProtocol"] = "https"  # tells proxies to connect with TLS
+    if service.node_port is not None:
+        client_port["nodePort"] = service.node_port
+    ports = [client_port]
     if _opens_peer_port(service):
         ports.append({"name": "p2p", "port": service.peer_port, "targetPort": "p2p", "protocol": "TCP"})
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": meta,
-        "spec": {
-            "type": service.type,
-            "selector": selector(world.name, kind),
-            "ports": ports,
-        },
-    }
+    spec: Object = {"type": service.type, "selector": selector(world.name, kind), "ports": ports}
+    if service.load_balancer_source_ranges:
+        spec["loadBalancerSourceRanges"] = list(service.load_balancer_source_ranges)
+    if service.external_traffic_policy:
+        spec["externalTrafficPolicy"] = service.external_traffic_policy
+    return {"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}
 
 
 def _opens_peer_port(service: ServiceSpec) -> TypeGuard[ObserverServiceSpec]:
@@ -222,16 +224,19 @@ def network_policies(
     sinks: Sequence[Mapping[str, Any]] = (),
     peer_ports: Iterable[int] = (),
     remote_addresses: Iterable[str] = (),
+    has_protected_pods: bool = False,
 ) -> list[Object]:
     """Build the NetworkPolicies for the validators and followers, or none if ``spec.network.networkPolicy`` is false.
 
-    A World's nodes may connect to each other, the operator may reach every node, and any client may reach the HTTP port
-    of gateways and observers. If the observers' Service is exposed outside the cluster, their peer port is open too.
+    A World's nodes may connect to each other, and the operator may reach every node. The clients in
+    ``networkPolicyPeers``, or by default all clients, may reach the HTTP port of gateways and observers. If the
+    observers' Service is exposed outside the cluster, their peer port is open too.
 
-    - ``readers``: further NetworkPolicy peers that may reach the validators' HTTP port, to scrape metrics;
+    - ``readers``: further NetworkPolicy peers that may reach every node, to scrape metrics;
     - ``sinks``: the egress rules for alert sinks and object stores;
     - ``peer_ports``: the peer ports of existing pods, which stay open beside a changed port;
-    - ``remote_addresses``: the addresses of other parties' validators.
+    - ``remote_addresses``: the addresses of other parties' validators;
+    - ``has_protected_pods``: whether a pod still has an internal port, which then stays open until it is replaced.
     """
     world = topology.world
     if not world.spec.network.network_policy:
@@ -241,12 +246,13 @@ def network_policies(
     egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(remote_addresses)]
     # The address of the API server is unknown, so the rule can restrict only the ports.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
+    monitors = [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)]
+    has_internal_port = world.spec.is_protected or has_protected_pods
+    internal = [{"from": monitors, "ports": [_port(INTERNAL_PORT)]}] if has_internal_port else []
     ingress: list[Object] = [
         {"from": peers, "ports": [*p2p, _port(HTTP_PORT)]},
-        {
-            "from": [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)],
-            "ports": [_port(HTTP_PORT)],
-        },
+        {"from": monitors, "ports": [_port(HTTP_PORT)]},
+        *internal,
     ]
     if any(node.address for node in topology.nodes):
         # Other parties may connect from any address, and a load balancer may hide their source address.
@@ -254,10 +260,14 @@ def network_policies(
     validator_egress = [*egress, *api_server, *(dict(rule) for rule in sinks)]
     policies = [_policy(topology, f"{world.name}-validators", "validator", ingress=ingress, egress=validator_egress)]
     for kind in follower_kinds(topology):
-        peer_rule = (
-            {"ports": p2p} if _opens_peer_port(follower_spec(world, kind).service) else {"from": peers, "ports": p2p}
-        )
-        ingress = [peer_rule, {"ports": [_port(HTTP_PORT)]}]
+        followers = follower_spec(world, kind)
+        peer_rule = {"ports": p2p} if _opens_peer_port(followers.service) else {"from": peers, "ports": p2p}
+        client_rule: Object = {"ports": [_port(HTTP_PORT)]}
+        if followers.network_policy_peers is not None:
+            # A pod without an internal port is polled and scraped on this port. The list is also never empty, which
+            # would admit everyone.
+            client_rule["from"] = [*peers, *monitors, *(dict(peer) for peer in followers.network_policy_peers)]
+        ingress = [peer_rule, client_rule, *internal]
         policies.append(
             _policy(topology, objects.follower_name(world.name, kind), kind, ingress=ingress, egress=egress)
         )

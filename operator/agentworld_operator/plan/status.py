@@ -78,6 +78,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "observers": _observer_status(facts),
             "storage": _storage_status(facts, before.get("storage") or {}),
             "endpoints": _endpoints(facts),
+            "access": facts.access_status,
         },
     )
     # These lists were built newest first for the truncation. Sort them by subject, so that their order is stable.
@@ -355,7 +356,8 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
     if not world.spec.gateway.replicas:
         return {}
     host = f"{objects.follower_name(world.name, 'gateway')}.{world.metadata.namespace}.svc"
-    return {"gateway": f"http://{host}:{world.spec.gateway.service.port}"}
+    scheme = "http" if world.spec.gateway.tls is None else "https"
+    return {"gateway": f"{scheme}://{host}:{world.spec.gateway.service.port}"}
 
 
 # Validator status

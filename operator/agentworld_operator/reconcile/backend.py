@@ -7,13 +7,16 @@ overwritten. A validator's pod mounts a second Secret, its key directory, with c
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import json
 import logging
 from collections.abc import Collection, Mapping, Sequence
 
+from agentworld_client.credentials import internal_credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
 from agentworld_control.backend import SignedDocuments, key_reuse_error
+from agentworld_core.access import InternalKey
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import peer_id_of
@@ -24,6 +27,7 @@ from agentworld_core.messages import Directory, KeyEntry, Revocation
 from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_operator.plan import files
+from agentworld_operator.plan.access import read_internal_key
 from agentworld_operator.plan.files import documents_config_map
 from agentworld_operator.plan.keys import (
     ROTATION_PROGRESS,
@@ -32,7 +36,7 @@ from agentworld_operator.plan.keys import (
     read_keys,
     read_private_key,
 )
-from agentworld_operator.plan.pod_state import read_pod_state
+from agentworld_operator.plan.pod_state import PodState, read_pod_state
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.resources import objects
@@ -68,7 +72,9 @@ class KubernetesBackend:
         self.identities: dict[str, Ed25519Signer] = {}
         validators = [applier.get_owned("Pod", node.name) for node in topology.nodes if node.kind == "validator"]
         pods = [*validators, *(pod for kind in FOLLOWERS for pod in applier.pods_of(kind))]
-        self.pods = {name_of(pod): read_pod_state(name_of(pod), pod) for pod in pods if pod is not None}
+        self._internal_key = read_internal_key(self._world.name, applier.owned("Secret"))
+        states = [read_pod_state(name_of(pod), pod) for pod in pods if pod is not None]
+        self.pods = {state.name: self.with_credentials(state) for state in states}
 
     # Private keys
 
@@ -309,7 +315,23 @@ class KubernetesBackend:
 
     def client(self, node: str, **options: float) -> GatewayClient:
         """Return an API client for the named pod. ``options`` are passed to ``node_client``."""
-        return self._context.nodes(self.pods[node].address, **options)
+        return self._context.client_of(self.pods[node], **options)
+
+    def with_credentials(self, pod: PodState, peer_ids: Collection[str] = ()) -> PodState:
+        """Return a pod's state with the credentials for its internal port, if it has one.
+
+        The node must prove that it belongs to this World, and have one of ``peer_ids`` unless there are none.
+        """
+        if not pod.is_protected:
+            return pod
+        if not self._internal_key:
+            return dataclasses.replace(pod, address="")  # the node cannot be checked until it has a new key
+        credentials = internal_credentials(InternalKey(self._internal_key), frozenset(peer_ids))
+        return dataclasses.replace(pod, credentials=credentials)
+
+    def expect_identities(self, peer_ids: Mapping[str, Collection[str]]) -> None:
+        """Require one of the given peer ids from each of the named pods, in all later requests to its internal port."""
+        self.pods = {name: self.with_credentials(pod, peer_ids.get(name, ())) for name, pod in self.pods.items()}
 
 
 def key_dir_revision(secret: Object | None) -> str:

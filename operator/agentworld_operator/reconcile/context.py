@@ -9,6 +9,7 @@ from typing import Any
 
 import aiohttp
 
+from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.membership import MembershipResult
@@ -18,7 +19,9 @@ from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
 from agentworld_core.messages import Equivocation
 from agentworld_core.planning.rollout import RolloutTurns
+from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
@@ -90,10 +93,16 @@ class StatusThrottle:
         self._written_at_ms = {uid: at_ms for uid, at_ms in self._written_at_ms.items() if uid in uids}
 
 
-def node_client(session: aiohttp.ClientSession, address: str, *, request_timeout: float = 3) -> GatewayClient:
-    """Create an API client for the node at ``host:port``. It does not retry, because the next reconcile will."""
+def node_client(
+    session: aiohttp.ClientSession, address: str, *, request_timeout: float = 3, credentials: Credentials | None = None
+) -> GatewayClient:
+    """Create an API client for the node at ``host:port``. It does not retry, because the next reconcile will.
+
+    With ``credentials``, the address is that of an internal port, which uses TLS.
+    """
     return GatewayClient(
-        f"http://{address}",
+        f"http://{address}" if credentials is None else f"https://{address}",
+        credentials=credentials or Credentials(),
         patience=0,
         request_timeout=request_timeout,
         session=session,
@@ -143,6 +152,10 @@ class Context:
     pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
 
+    def client_of(self, pod: PodState, **options: float) -> GatewayClient:
+        """Create an API client for the node in a pod. ``options`` are passed to ``node_client``."""
+        return self.nodes(pod.address, credentials=pod.credentials, **options)
+
     def with_empty_caches(self) -> Context:
         """Return a copy with empty caches for one World, so that they can be dropped together with that World."""
         return dataclasses.replace(
@@ -186,3 +199,5 @@ class ApiSnapshot:
     keys: tuple[MembershipKey, ...]
     invalid: Mapping[str, InvalidManifest]
     children: Mapping[str, Mapping[str, Object]]
+    unlisted: Mapping[str, KubernetesError] = dataclasses.field(default_factory=dict)
+    """The error for each optional kind that could not be listed. Such a kind has no entries in ``children``."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
+from agentworld_control.access_status import FAULT_REASONS
 from agentworld_control.conditions import FALSE, TRUE
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
@@ -53,6 +54,7 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
         reasons.NODES_NOT_READY,
         reasons.QUORUM_LOST,
         reasons.EQUIVOCATION,
+        *FAULT_REASONS,  # see _access_events
         old_degraded.get("reason"),
     )
     if degraded.get("status") == TRUE and degraded.get("reason") not in quiet_reasons:
@@ -61,6 +63,7 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     yield from _party_events(before, status, own_party=name_of(stored))
     yield from _revocation_events(before, status)
     yield from _alert_events(before, status)
+    yield from _access_events(before, status)
 
 
 def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -> Iterator[EventRecord]:
@@ -169,6 +172,17 @@ def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Itera
         yield EventRecord(str(condition.get("reason")), str(condition.get("message")), type=WARNING)
     if condition.get("status") == TRUE and old_condition.get("reason") == reasons.DEAD_LETTERS_GROWING:
         yield EventRecord(reasons.DEAD_LETTERS_REPLAYED, "all dead letters have been delivered or dropped")
+
+
+def _access_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+    warnings = (*FAULT_REASONS, reasons.CERTIFICATE_EXPIRING_SOON, reasons.NO_ACCESS_CONTROL, reasons.NO_TLS)
+    for kind in (reasons.ACCESS_APPLIED, reasons.CERTIFICATE_VALID, reasons.EXPOSED_UNPROTECTED):
+        condition = condition_of(status, kind)
+        if condition.get("reason") in warnings and condition["reason"] != condition_of(before, kind).get("reason"):
+            yield EventRecord(str(condition["reason"]), str(condition.get("message")), type=WARNING)
+    applied, old_applied = (condition_of(item, reasons.ACCESS_APPLIED) for item in (status, before))
+    if applied.get("status") == TRUE and old_applied.get("status") == FALSE:
+        yield EventRecord(reasons.ACCESS_UPDATED, "all nodes enforce the current certificate, tokens and peer settings")
 
 
 def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:

@@ -6,7 +6,8 @@ Kubernetes replaces their pods, so the operator only decides when a Deployment g
 - A new default image, which comes with a chart upgrade and affects all Worlds, waits for this World's rollout turn.
 - A template that differs only because the operator's code has changed is applied with the next of these two changes.
 
-While ``spec.updateStrategy`` holds rollouts, only a Deployment without a ready pod gets a new template.
+While ``spec.updateStrategy`` holds rollouts, only a Deployment without a ready pod gets a new template. The
+same applies to the edit that protects a World, until its first certificate has been issued.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from __future__ import annotations
 import enum
 
 from agentworld_operator.plan import services
-from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_rolling, replaces_in_place
+from agentworld_operator.plan.access import read_policy
+from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
@@ -29,7 +31,7 @@ class TemplateChange(enum.Enum):
     APPLIED = enum.auto()
     """The Deployment got a new template in this reconcile."""
     EDIT_DEFERRED = enum.auto()
-    """An edit of the World waits until ``spec.updateStrategy`` allows it."""
+    """An edit of the World waits until ``spec.updateStrategy`` allows it, or for the first certificate."""
     IMAGE_DEFERRED = enum.auto()
     """A new default image is postponed by ``spec.updateStrategy``, or because too many other Worlds are updating."""
 
@@ -85,8 +87,15 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
         deferred, is_due = TemplateChange.NONE, False
 
     has_ready_pods = bool((live.get("status") or {}).get("readyReplicas"))
-    if is_due and (scope.rollout_hold is None or not has_ready_pods):
+    is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not is_protected(live_template))
+    if is_due and not (is_held and has_ready_pods):
         return desired, TemplateChange.APPLIED
     desired["spec"]["template"] = live_template
     desired["metadata"]["annotations"][TEMPLATE_HASH] = live_hash
     return desired, deferred
+
+
+def _lacks_certificate(scope: WorldScope) -> bool:
+    """Return whether the World uses TLS and has no usable certificate yet, so that a new pod would serve no client."""
+    policy = read_policy(scope.world.name, scope.applier.owned("Secret"))
+    return policy is not None and policy.tls is not None and not policy.tls.chain

@@ -43,10 +43,11 @@ async def connect_to_ledger(context: Context, access: LedgerAccess) -> GatewayCl
     """
     statuses = await poll_statuses(context, access.validators)
     heights = {
-        pod.address: status.head.height
+        pod.name: status.head.height
         for pod in access.validators
         if (status := statuses.get(pod.name)) and status.voting and status.genesis_hash == access.genesis_hash
     }
     if not heights:
         return None
-    return context.nodes(max(heights, key=lambda address: heights[address]), request_timeout=_REQUEST_TIMEOUT_SECONDS)
+    highest = max(access.validators, key=lambda pod: heights.get(pod.name, -1))
+    return context.client_of(highest, request_timeout=_REQUEST_TIMEOUT_SECONDS)

@@ -137,7 +137,7 @@ def _describe_refusals(scope: WorldScope) -> tuple[str, ...]:
     A message about a pod also names the field that configures the pod.
     """
     templates = {f"Pod {node.name}": _template_field(scope, node.name) for node in scope.topology.members}
-    refusals = list(scope.applier.refused)
+    refusals = list(dict.fromkeys(scope.applier.refused))
     for kind, follower_template in _FOLLOWER_TEMPLATES.items():
         name = objects.follower_name(scope.world.name, kind)
         templates[f"Deployment {name}"] = follower_template

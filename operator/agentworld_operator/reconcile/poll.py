@@ -41,9 +41,12 @@ class NodeReports:
 
 async def poll_nodes(scope: WorldScope, genesis_hash: str) -> NodeReports:
     """Poll all pods of a World, and keep the answers that come from the expected node with this genesis."""
-    pods = scope.backend.pods.values()
-    answers = await poll_statuses(scope.context, pods)
     identities = _allowed_peer_ids(scope, genesis_hash)
+    # This poll accepts the internal port of any node of this World, because it must also find the validators that still
+    # run with an old identity. ``select_authentic`` discards their answers, and later requests check the identity.
+    answers = await poll_statuses(scope.context, scope.backend.pods.values())
+    scope.backend.expect_identities(identities)
+    pods = scope.backend.pods.values()
     validators = {name: node.node_id for name, node in scope.validators.items()}
     statuses = select_authentic(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
     return NodeReports(
@@ -86,7 +89,7 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
     has sent a signed one before. The progress of a starting node is recorded in ``context.startups``.
     """
     try:
-        document, signer = await context.nodes(pod.address).signed_status()
+        document, signer = await context.client_of(pod).signed_status()
         status = NodeStatus.from_json(document)
     except InvalidSignature as error:
         log.warning("ignoring the status of pod %s: signature verification failed: %s", pod.name, error)
@@ -170,6 +173,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             status.revoked,
             status.active_key_id,
             status.available_key_ids,
+            status.access_revision,
             status.voting,
             status.writer,
             status.writer_term,
@@ -201,7 +205,7 @@ async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
     """
     for pod in pods:
         try:
-            return bool(await context.nodes(pod.address).drafts())
+            return bool(await context.client_of(pod).drafts())
         except AgentWorldError as error:
             log.debug("failed to fetch pending governance documents from pod %s: %s", pod.name, error)
     return False

@@ -9,7 +9,7 @@ from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
 from agentworld_core.planning.topology import WORLD_LABEL, reserved_name_error
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.kube import CHILD_KINDS, KubernetesApi
+from agentworld_operator.kube import CHILD_KINDS, OPTIONAL_KINDS, KubernetesApi
 from agentworld_operator.plan.sinks import UNREADABLE, Reference
 from agentworld_operator.reconcile.context import ApiSnapshot
 from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
@@ -18,11 +18,21 @@ from agentworld_operator.resources.objects import Object, by_name, key_dir_secre
 async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     """List a World's Validators, MembershipKeys and labeled objects, and return them with the parsed manifests."""
     namespace, name = raw_world["metadata"]["namespace"], name_of(raw_world)
-    labels = {WORLD_LABEL: name}
+    unlisted: dict[str, KubernetesError] = {}
+
+    async def find_children(kind: str) -> list[Object]:
+        try:
+            return await kube.find(kind, namespace, labels={WORLD_LABEL: name})
+        except KubernetesError as error:
+            if kind not in OPTIONAL_KINDS:
+                raise
+            unlisted[kind] = error
+            return []
+
     raw_validators, raw_keys, *children = await asyncio.gather(
         kube.find("Validator", namespace),
         kube.find("MembershipKey", namespace),
-        *(kube.find(kind, namespace, labels=labels) for kind in CHILD_KINDS),
+        *(find_children(kind) for kind in CHILD_KINDS),
     )
     invalid: dict[str, InvalidManifest] = {}
     world = _parse(raw_world, invalid)
@@ -45,6 +55,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
         validators=tuple(item for item in validators if isinstance(item, Validator)),
         keys=tuple(item for item in keys if isinstance(item, MembershipKey)),
         invalid=invalid,
+        unlisted=unlisted,
         children={
             "Validator": by_name(own_validators),
             "MembershipKey": by_name(own_keys),

@@ -13,6 +13,7 @@ from agentworld_operator.plan.alert_status import dead_letter_counts, redelivery
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
 from agentworld_operator.plan.sinks import Sinks
+from agentworld_operator.reconcile.access import AccessResult
 from agentworld_operator.reconcile.adoption import AdoptionResult
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.redelivery import RedeliveryResult
@@ -47,6 +48,7 @@ class StepResults:
     """The keys and identities that cannot be read or created, by resource, such as ``MembershipKey root``."""
     missing_inputs: tuple[str, ...]
     sinks: Sinks
+    access: AccessResult
     genesis: GenesisResult
     changed_artifacts: tuple[str, ...] | None
     """The files in the ConfigMaps of ``spec.genesis`` that differ from the existing genesis."""
@@ -65,7 +67,7 @@ class StepResults:
     @property
     def due_ms(self) -> list[int]:
         """The times at which the steps have asked for another reconcile, in Unix milliseconds."""
-        due_ms: list[int] = []
+        due_ms = [*self.access.due_ms]
         if self.changes is not None:
             due_ms += [*self.changes.workloads.due_ms, *self.changes.redelivery.due_ms]
         if self.rollout is not None and self.rollout.step is not None and self.rollout.step.until_ms:
@@ -129,8 +131,12 @@ def assemble_facts(
         restarting=cluster.restarting,
         volume_problems=changes.workloads.volume_problems if changes is not None else {},
         agent_seed_problems=changes.workloads.agent_seed_problems if changes is not None else (),
+        route_problems=changes.workloads.route_problems if changes is not None else (),
         outdated=rollout.outdated if rollout is not None else (),
         rollout_step=rollout.step if rollout is not None else None,
+        # Access control
+        access_conditions=results.access.conditions,
+        access_status=results.access.status,
         # Alerts
         missing_secrets=results.sinks.missing,
         replay_rows=replay_rows,

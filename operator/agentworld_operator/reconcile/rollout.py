@@ -369,6 +369,10 @@ class _Rollout:
                 "is not replaced, because its pod could not be recreated while other objects use names that the World"
                 f" needs: {listing(foreign)}"
             )
+        world = self._scope.world
+        secret = objects.access_secret(world.name)
+        if world.spec.is_protected and self._scope.applier.get_owned("Secret", secret) is None:
+            return f"is not replaced, because its next pod could not start without Secret {secret}"
         is_key_lost = node.key in self._membership.lost or f"Validator {node.name}" in self._unusable_keys
         if is_key_lost or node.name not in self._scope.backend.peer_ids:
             return (

@@ -38,6 +38,7 @@ from agentworld_operator.reconcile.cleanup import (
 from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange, ensure_followers
 from agentworld_operator.reconcile.key_backup import build_key_backup
+from agentworld_operator.reconcile.routes import ensure_routes
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.volumes import ensure_volume
 from agentworld_operator.resources import objects
@@ -71,6 +72,8 @@ class WorkloadResult:
     """The times at which a volume or the gateways' disruption budget must be checked again, in Unix milliseconds."""
     agent_seed_problems: tuple[str, ...] = ()
     """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
+    route_problems: tuple[str, ...] = ()
+    """A message for each failure of the World's Ingress or HTTPRoute."""
 
 
 async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
@@ -117,7 +120,8 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     departed = await delete_departed_validators(scope, directory) if directory is not None else []
     await clear_force_annotations(scope, nodes, departed)
     await delete_unused_resources(scope, directory)
-    return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems)
+    route_problems = await ensure_routes(scope)
+    return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems, route_problems=route_problems)
 
 
 async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> None:
@@ -178,6 +182,7 @@ async def _ensure_shared_objects(
             readers=settings.node_readers,
             sinks=sinks.egress,
             peer_ports=peer_ports.values(),
+            has_protected_pods=any(objects.label(pod, objects.PROTECTED_LABEL) for pod in pods.values()),
             remote_addresses=[address for row in remote_peers for address in row["addresses"]],
         ),
     ]

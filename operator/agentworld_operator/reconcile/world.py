@@ -21,6 +21,7 @@ on the World:
 - Invalid manifest: only owner references and statuses are written. The nodes keep running and are not polled.
 - Paused, blocked by adoption or restore, or with contradictory manifests: the nodes are polled and the status is
   written, but steps 3 to 7 change nothing.
+- In both cases, valid edits of the tokens and the certificate are still applied, unless the World is paused.
 - No genesis yet: steps 5 and 7 are skipped, so no node starts.
 - A step raises: the reconcile ends there, and the queue retries it with backoff. If the failure lasts, the controller
   reports it in the status.
@@ -28,7 +29,6 @@ on the World:
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 from collections.abc import Mapping
 
@@ -40,6 +40,12 @@ from agentworld_operator.plan.pod_inputs import input_references, missing_inputs
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
 from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
+from agentworld_operator.reconcile.access import (
+    access_references,
+    parse_access_settings,
+    reconcile_access,
+    update_access_early,
+)
 from agentworld_operator.reconcile.adoption import AdoptionResult, adopt_orphaned_objects
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.bucket import read_hibernated_height
@@ -101,7 +107,7 @@ class Outcome:
     startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories, by pod name."""
     referenced: Mapping[Reference, Object | None] = dataclasses.field(default_factory=dict, repr=False)
-    """The user's Secrets and Services that alert sinks and buckets refer to. No watch covers them."""
+    """The user's Secrets and Services that the World refers to, such as its certificate. No watch covers them."""
     degraded_reason: str = ""
     """The reason why the World is Degraded or invalid, or an empty string."""
     unconfirmed: int = 0
@@ -130,9 +136,14 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     applier = Applier(context.kube, metadata_of(raw_world), snapshot.children, context.applied_versions)
     # This comes before validation, because a paused or invalid World can be deleted at any moment, too.
     await applier.set_owners(retain=_should_retain_data(applier, raw_world))
+    access_secrets = {}
+    if world := snapshot.world or parse_access_settings(raw_world):
+        # This comes before all other steps, so that no failure of theirs delays the revocation of a token.
+        access_secrets = await read_referenced(context.kube, access_references(world))
+        await update_access_early(context, applier, world, access_secrets)
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
-        return Outcome(degraded_reason=reasons.INVALID_SPEC)
+        return Outcome(degraded_reason=reasons.INVALID_SPEC, referenced=access_secrets)
 
     # 2. Plan the nodes. Then adopt the objects of a deleted World of this name, or restore the World from its bucket.
     topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.owned("Service"))
@@ -145,14 +156,16 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         scope = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=now_ms)
     if adoption.adopted:
         await post_world_event(scope, reasons.FORMER_WORLD_ADOPTED, adoption.adopted)
-    return await _reconcile_valid_world(scope, adoption)
+    return await _reconcile_valid_world(scope, adoption, access_secrets)
 
 
-async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) -> Outcome:
+async def _reconcile_valid_world(
+    scope: WorldScope, adoption: AdoptionResult, access_secrets: Mapping[Reference, Object | None]
+) -> Outcome:
     """Run the remaining steps for a World whose manifests are valid and whose nodes have been planned."""
     world = scope.world
     references = [*referenced_objects(world, scope.restored_from), *input_references(scope.topology)]
-    referenced = await read_referenced(scope.context.kube, references)
+    referenced = {**await read_referenced(scope.context.kube, references), **access_secrets}
     scope = dataclasses.replace(scope, topology=with_input_revisions(scope.topology, referenced))
     # If this is False, the steps change nothing but the status.
     acting = not (world.spec.paused or scope.topology.problems or adoption.blocker)
@@ -166,6 +179,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
     # 4. Poll the nodes once, and advance key rotations, revocations and membership changes. This comes before the
     # workloads, because a validator must leave the membership directory before its pod is deleted.
     reports = await poll_nodes(scope, genesis_result.genesis_hash)
+    access = await reconcile_access(scope, referenced, reports, acting=acting)
     membership = await advance_membership(scope, genesis_result, reports, acting=acting)
     nodes = observe_nodes(scope, genesis_result, reports, membership)
     card = build_party_card(scope)
@@ -199,6 +213,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
         overruled_fields=overruled_fields,
         key_errors=key_errors,
         sinks=sinks,
+        access=access,
         missing_inputs=missing_inputs(scope.topology, referenced),
         genesis=genesis_result,
         changed_artifacts=changed_artifacts,
@@ -264,8 +279,9 @@ def _has_unwatched_wait(scope: WorldScope, facts: WorldFacts) -> bool:
     """Return whether the World waits for something whose arrival may cause no watch event."""
     is_fetching_genesis = scope.applier.get_owned("Pod", objects.genesis_pod(scope.world.name)) is not None
     lacks_input = facts.wrong_keys or facts.module_errors or facts.unsigned or facts.agent_seed_problems
-    is_blocked = facts.blocker or facts.cluster.foreign or facts.cluster.refused
-    return bool(is_fetching_genesis or lacks_input or is_blocked)
+    is_blocked = facts.blocker or facts.cluster.foreign or facts.cluster.refused or facts.route_problems
+    lacks_token = any(condition.reason == reasons.TOKEN_UNUSABLE for condition in facts.access_conditions)
+    return bool(is_fetching_genesis or lacks_input or is_blocked or lacks_token)
 
 
 async def needs_reconcile(context: Context, outcome: Outcome, *, blocks: bool = True) -> bool:
@@ -274,11 +290,12 @@ async def needs_reconcile(context: Context, outcome: Outcome, *, blocks: bool = 
     New block heights alone count as a change only if ``blocks`` is true. For a party of a shared world, any draft that
     waits for signatures counts as a change.
     """
-    statuses, referenced = await asyncio.gather(
-        poll_statuses(context, outcome.pods), read_referenced(context.kube, outcome.referenced)
-    )
+    # This comes first, so that a revoked token does not wait for the timeout of a node that does not respond.
+    if await read_referenced(context.kube, outcome.referenced) != outcome.referenced:
+        return True
+    statuses = await poll_statuses(context, outcome.pods)
     current = fingerprint(statuses)
-    if current.facts != outcome.fingerprint.facts or referenced != outcome.referenced:
+    if current.facts != outcome.fingerprint.facts:
         return True
     if blocks and current.heights != outcome.fingerprint.heights:
         return True

@@ -21,6 +21,8 @@ MANAGER = "agentworld-operator"
 APP = "agent-world-node"
 COMPONENT_LABEL = "app.kubernetes.io/component"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
+# Label on the pods that have an internal port. Prometheus cannot tell this from a pod's other ports.
+PROTECTED_LABEL = "agentworld.dev/protected"
 # Annotation with a hash of the object as it was last applied, so that an unchanged object is not applied again.
 APPLIED_HASH = "agentworld.dev/applied"
 # Annotation with the UID of the World that the object was created for. Retained objects have no owner reference.
@@ -46,6 +48,10 @@ They list the keys that were copied from the storage template, so that a key can
 CHOSEN_CLASS = "agentworld.dev/storage-class"
 # Annotation on pods that changes with their mounted files, which makes the kubelet refresh the files immediately.
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"
+# Annotation on the pods of a protected World that makes the kubelet refresh their access file.
+ACCESS_REVISION = "agentworld.dev/access-revision"
+# The component of the Secrets with the access file and the internal key.
+ACCESS_COMPONENT = "access"
 # Annotation on a validator's pod with the validator's member ID.
 NODE_ID = "agentworld.dev/node-id"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
@@ -168,11 +174,14 @@ def owner_reference(world: Metadata) -> dict[str, Any]:
 def is_irreplaceable(obj: Mapping[str, Any]) -> bool:
     """Return whether an object holds data that the operator cannot recreate.
 
-    That is true of keys, network identities, volumes, the genesis, and the documents that governance has signed.
+    That is true of keys, network identities, generated tokens, volumes, the genesis, and the documents that governance
+    has signed.
     """
     world = label(obj, WORLD_LABEL)
     if obj["kind"] == "ConfigMap":
         return name_of(obj) in (genesis_config(world), membership_config(world))
+    if label(obj, COMPONENT_LABEL) == ACCESS_COMPONENT:
+        return False
     return obj["kind"] in ("Secret", "PersistentVolumeClaim") and name_of(obj) != sinks_secret(world)
 
 
@@ -318,6 +327,16 @@ def reconcile_lease(world: str) -> str:
 def sinks_secret(world: str) -> str:
     """Return the name of the Secret that holds the credentials of a World's alert sinks."""
     return f"{world}-sinks"
+
+
+def access_secret(world: str) -> str:
+    """Return the name of the Secret that holds the access file of a protected World."""
+    return f"{world}-access"
+
+
+def internal_secret(world: str) -> str:
+    """Return the name of the Secret that holds the key of a protected World's internal port."""
+    return f"{world}-internal"
 
 
 def redelivery_lease(world: str, *validator: str) -> str:

@@ -13,8 +13,10 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from agentworld_client.credentials import Credentials
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.status import AlertsState, Epoch, EvidenceSummary, Head, NodeStatus, Reconciliation
+from agentworld_core.access import ACCESS_FILE, AccessPolicy
 from agentworld_core.alerts.commands import AlertsCommand, check_command
 from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, next_run_ms
 from agentworld_core.codec import decode, encode
@@ -58,6 +60,10 @@ class Node:
     revoked: dict[str, Revocation] = dataclasses.field(default_factory=dict)
     available: list[str] = dataclasses.field(default_factory=list)
     active: str = ""
+    access: AccessPolicy | None = None
+    """The policy that the node has loaded, if its pod mounts one."""
+    pod_annotations: dict[str, str] = dataclasses.field(default_factory=dict)
+    """The annotations of the pod at the time at which the kubelet last refreshed the access file."""
 
 
 def refusal(code: str, message: str, *, retryable: bool = False, status: int = 409) -> GatewayError:
@@ -72,12 +78,14 @@ COMMANDS = ("publish_directory", "publish_revocation", "transfer_writer", "comma
 class Connection:
     """A fake client for one node, which forwards each request to ``FakeNodes`` with the node's address."""
 
-    def __init__(self, nodes: "FakeNodes", address: str):
+    def __init__(self, nodes: "FakeNodes", address: str, credentials: Credentials | None):
         self._nodes = nodes
         self._address = address
+        self._credentials = credentials
 
     def __getattr__(self, request: str) -> Callable[..., Any]:
         answer = functools.partial(getattr(self._nodes, request), self._address)
+        self._nodes.check_connection(self._address, self._credentials)
 
         async def command(*arguments: Any, **options: Any) -> Any:
             check_fence()
@@ -146,9 +154,19 @@ class FakeNodes:
         self.silent_to_transfers: list[str] = []
         self.refuses_directories = 0
         """The HTTP status with which nodes reject every membership directory, or 0 to validate it normally."""
+        self.stale_mounts: list[str] = []
+        """The pods for which the kubelet finds only the old access Secret in its cache."""
 
-    def __call__(self, address: str, **_settings: float) -> Connection:
-        return Connection(self, address)
+    def __call__(self, address: str, *, credentials: Credentials | None = None, **_settings: float) -> Connection:
+        return Connection(self, address, credentials)
+
+    def check_connection(self, address: str, credentials: Credentials | None) -> None:
+        """Fail unless a protected node is called on its internal port with its key, and another one on port 8080."""
+        host, _, port = address.rpartition(":")
+        for node in (node for node in self.nodes.values() if node.address == host):
+            assert (port, credentials is None) == (("8081", False) if node.access else ("8080", True))
+            if node.access and credentials and credentials.token != node.access.key.token:
+                raise GatewayUnreachable(f"{address} does not have the internal key")
 
     # The node API that the operator calls
 
@@ -196,6 +214,7 @@ class FakeNodes:
             progress=self.progress.get(node.node_id, IDLE),
             reconciliation=self.comparisons.get(node.node_id, Reconciliation()),
             alerts=self.alerts.get(node.node_id, AlertsState()),
+            access_revision=node.access.revision if node.access else "",
         )
         document: dict[str, Any] = json.loads(status_json(node_status))
         return document
@@ -359,6 +378,7 @@ class FakeNodes:
                     address=f"{self.network}.{len(self.restarts)}",
                     peer_id=self._identity(pod),
                 )
+            self._load_access(self.nodes[name], pod)
             ready = "True" if self.nodes[name].synced else "False"
             status = {
                 "phase": "Running",
@@ -369,6 +389,15 @@ class FakeNodes:
             }
             if pod.get("status") != status:
                 self.kube.merge("Pod", name, {"status": status})
+
+    def _load_access(self, node: Node, pod: Object) -> None:
+        """Refresh a node's access file like the kubelet, which does so promptly only after its pod has changed."""
+        mounted = [volume["secret"]["secretName"] for volume in pod["spec"]["volumes"] if volume["name"] == "access"]
+        annotations = dict(pod["metadata"].get("annotations") or {})
+        has_changed, node.pod_annotations = annotations != node.pod_annotations, annotations
+        if mounted and has_changed and node.pod not in self.stale_mounts:
+            content = base64.b64decode(self.kube.read("Secret", mounted[0])["data"][ACCESS_FILE])
+            node.access = AccessPolicy.from_dict(json.loads(content))
 
     def _image(self, pod: Object) -> str:
         return str(pod["spec"]["containers"][0]["image"])
@@ -499,7 +528,7 @@ class FakeNodes:
 
     def _at(self, address: str) -> Node:
         for node in self.nodes.values():
-            if f"{node.address}:8080" == address and node.pod not in self.unreachable:
+            if node.address == address.rpartition(":")[0] and node.pod not in self.unreachable:
                 if self.document is None:
                     break
                 return node

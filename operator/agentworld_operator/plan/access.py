@@ -1,0 +1,115 @@
+"""Build and read the Secrets of a protected World, and derive the warning for a World that is exposed unprotected."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+
+from agentworld_client.util.text import listing
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import Condition, true
+from agentworld_core.access import ACCESS_FILE, AccessPolicy
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.resources import Metadata
+from agentworld_core.manifests.world_spec import WorldSpec
+from agentworld_operator.resources import objects
+from agentworld_operator.resources.objects import (
+    ACCESS_COMPONENT,
+    COMPONENT_LABEL,
+    Object,
+    data_of,
+    label,
+    metadata,
+    to_base64,
+)
+
+TOKEN_COMPONENT = "token"  # noqa: S105 - a label value, not a secret
+TOKEN_LABEL = "agentworld.dev/token"  # noqa: S105 - a label, not a secret
+"""The label of a generated token Secret, with the name of its token."""
+INTERNAL_KEY_ENTRY = "key"
+
+
+def access_secret(world: Metadata, policy: AccessPolicy) -> Object:
+    """Build the Secret with the access file, which all node pods mount."""
+    meta = metadata(world, objects.access_secret(world.name), component=ACCESS_COMPONENT)
+    return _secret(meta, {ACCESS_FILE: policy.to_json().encode()})
+
+
+def internal_secret(world: Metadata, key: str) -> Object:
+    """Build the Secret with the key of the nodes' internal port."""
+    meta = metadata(world, objects.internal_secret(world.name), component=ACCESS_COMPONENT)
+    return _secret(meta, {INTERNAL_KEY_ENTRY: key.encode()})
+
+
+def token_secret(world: Metadata, name: str, *, token: str, data: Mapping[str, bytes]) -> Object:
+    """Build the Secret of a generated token."""
+    meta = metadata(world, name, component=TOKEN_COMPONENT)
+    meta["labels"][TOKEN_LABEL] = token
+    return _secret(meta, data)
+
+
+def _secret(meta: Object, data: Mapping[str, bytes]) -> Object:
+    entries = {key: to_base64(value) for key, value in data.items()}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "type": "Opaque", "data": entries}
+
+
+def select_access_secrets(owned_secrets: Mapping[str, Object]) -> dict[str, Object]:
+    """Return the Secrets with the access file and the internal key, by name.
+
+    The label decides, because a Secret of ``spec.agentKeySecrets`` may have one of their names.
+    """
+    return {name: item for name, item in owned_secrets.items() if label(item, COMPONENT_LABEL) == ACCESS_COMPONENT}
+
+
+def read_policy(world: str, owned_secrets: Mapping[str, Object]) -> AccessPolicy | None:
+    """Return the policy that was last written, or None if its Secret is missing or damaged and must be rebuilt."""
+    secret = select_access_secrets(owned_secrets).get(objects.access_secret(world), {})
+    try:
+        document = json.loads(data_of(secret).get(ACCESS_FILE, b""))
+        return AccessPolicy.from_dict(document) if isinstance(document, dict) else None
+    except (ValueError, InvalidField):
+        return None
+
+
+def read_internal_key(world: str, owned_secrets: Mapping[str, Object]) -> str:
+    """Return the internal key from its Secret, or else from the policy. Return an empty string if both are lost."""
+    secret = select_access_secrets(owned_secrets).get(objects.internal_secret(world), {})
+    entry = data_of(secret).get(INTERNAL_KEY_ENTRY, b"").strip()
+    if re.fullmatch(rb"[0-9a-f]{64}", entry):
+        return entry.decode()
+    policy = read_policy(world, owned_secrets)
+    return "" if policy is None else policy.internal_key
+
+
+def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:
+    """Yield ExposedUnprotected for each protection that a World lacks although it is exposed, the gravest first."""
+    gateway, kind = spec.gateway, reasons.EXPOSED_UNPROTECTED
+    services = [
+        f"spec.{field}.service"
+        for field, followers in (("gateway", gateway), ("observers", spec.observers))
+        if followers.replicas and followers.service.type != "ClusterIP"
+    ]
+    ingress = ["spec.gateway.ingress"] if gateway.replicas and gateway.ingress else []
+    route = ["spec.gateway.httpRoute"] if gateway.replicas and gateway.http_route else []
+    if gateway.access is None and (fields := [*services, *ingress, *route]):
+        remedy = "spec.gateway.access" if gateway.tls else "spec.gateway.access and spec.gateway.tls"
+        message = (
+            f"the world is exposed by {listing(fields)} without access control, so everyone who reaches it can read it"
+            f" and submit actions. Set {remedy}"
+        )
+        yield true(kind, reasons.NO_ACCESS_CONTROL, message)
+    restricts_clients = gateway.access is not None and gateway.access.anonymous != "Submit"
+    if restricts_clients and "spec.observers.service" in services and spec.network.peers != "Members":
+        message = (
+            "spec.observers.service exposes the peer port, where any node can read the world and submit actions without"
+            " a token. Set spec.network.peers to Members"
+        )
+        yield true(kind, reasons.NO_ACCESS_CONTROL, message)
+    plain_ingress = [] if gateway.ingress and gateway.ingress.tls else ingress
+    if gateway.tls is None and (fields := [*services, *plain_ingress, *route]):
+        message = (
+            f"the world is exposed by {listing(fields)} without TLS, so tokens can be read on the network unless a"
+            " proxy in front of it encrypts them. Set spec.gateway.tls"
+        )
+        yield true(kind, reasons.NO_TLS, message)

@@ -1,0 +1,314 @@
+"""Write the access policy and the token Secrets of a protected World, and get them to its nodes quickly.
+
+``agentworld_control.access`` makes the decisions. A reconcile applies them twice. ``update_access_early`` runs before
+the validation of the other manifests and before any node is polled, so that a revocation waits for neither.
+``reconcile_access`` runs after the poll, because a rotation and the conditions depend on what the nodes report.
+
+The kubelet refreshes a mounted Secret immediately when its pod changes, and otherwise only after about a minute. Each
+pod is therefore annotated after a change. The kubelet may still have the old Secret in its cache at that moment, so the
+annotation changes again for as long as the node reports an old revision.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+import re
+import secrets
+from collections.abc import Mapping
+from typing import Any
+
+from agentworld_control import conditions as reasons
+from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access, referenced_secrets
+from agentworld_control.access_status import access_conditions, access_status
+from agentworld_control.access_tokens import SecretData, token_secret_name
+from agentworld_control.conditions import Condition, false
+from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
+from agentworld_operator.errors import Conflict, KubernetesError
+from agentworld_operator.plan import access
+from agentworld_operator.plan.pod_state import is_protected, read_pod_state, rejects_access_file
+from agentworld_operator.plan.sinks import Reference
+from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.poll import NodeReports
+from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.resources import objects
+from agentworld_operator.resources.objects import ACCESS_REVISION, Object, annotation, data_of, label, name_of
+
+log = logging.getLogger(__name__)
+
+MIN_REFRESH_MS, MAX_REFRESH_MS = 2_000, 60_000
+"""The limits of the interval at which the pod of a node with an old policy is annotated. It grows with the wait."""
+
+Referenced = Mapping[Reference, Object | None]
+
+
+@dataclass(frozen=True, kw_only=True)
+class AccessResult:
+    """The conditions and ``status.access`` of a World, which are empty unless it is protected."""
+
+    conditions: tuple[Condition, ...] = ()
+    status: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    due_ms: tuple[int, ...] = ()
+    """The times at which an overlap ends, the certificate must be checked or a pod must be annotated again."""
+
+
+def access_references(world: World) -> list[Reference]:
+    """Return the user's Secrets that hold the certificate and the tokens of a World."""
+    return [("Secret", world.metadata.namespace, name) for name in referenced_secrets(world.spec)]
+
+
+def parse_access_settings(raw_world: Object) -> World | None:
+    """Return a World with only the access settings of an invalid manifest, or None unless they are valid and protect.
+
+    A mistake in another field must not keep a token from being revoked.
+    """
+    spec = raw_world.get("spec") or {}
+    reduced = {field: spec[field] for field in ("worldId", "paused") if field in spec}
+    for section, fields in (("gateway", ("tls", "access")), ("network", ("peers", "allowedPeers"))):
+        reduced[section] = {field: value for field, value in (spec.get(section) or {}).items() if field in fields}
+    try:
+        world = parse_manifest({**raw_world, "spec": reduced})
+    except InvalidManifest:
+        return None
+    return world if isinstance(world, World) and world.spec.is_protected else None
+
+
+async def update_access_early(context: Context, applier: Applier, world: World, referenced: Referenced) -> None:
+    """Apply the edits of tokens and the certificate to a World that already has a policy."""
+    if world.spec.paused or not _has_policy(applier, world):
+        return
+    writer = _AccessWriter(context, applier, world, referenced, revisions=None, may_close_peers=False)
+    await writer.write()
+    await _refresh_mounts(applier, world, {}, now_ms=context.now_ms())
+
+
+async def reconcile_access(
+    scope: WorldScope, referenced: Referenced, reports: NodeReports, *, acting: bool
+) -> AccessResult:
+    """Write the Secrets of a protected World and report on them. Delete them once no pod needs them any more."""
+    applier, world = scope.applier, scope.world
+    may_write = acting or (_has_policy(applier, world) and not world.spec.paused)
+    if not world.spec.is_protected and not any(map(is_protected, _pods_and_templates(applier))):
+        if may_write:
+            leftovers = [*_generated_secrets(applier).values(), *_access_secrets(applier).values()]
+            for secret in leftovers:
+                await applier.delete(secret)
+        return AccessResult()
+    revisions = _revisions_of(scope, reports)
+    writer = _AccessWriter(
+        scope.context, applier, world, referenced, revisions=revisions, may_close_peers=_may_close_peers(scope)
+    )
+    plan = await writer.write() if may_write else writer.plan()
+    due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
+    if not world.spec.is_protected:
+        return AccessResult(due_ms=tuple(due_ms))
+    too_old = [name for name, pod in applier.children.get("Pod", {}).items() if rejects_access_file(pod)]
+    applied, *others = access_conditions(world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old)
+    status = access_status(world.spec, plan)
+    if plan.policy != access.read_policy(world.name, applier.owned("Secret")):
+        applied, status = _explain_unwritten(world), scope.stored_status.get("access") or {}
+    if plan.due_ms is not None:
+        due_ms.append(plan.due_ms)
+    return AccessResult(conditions=(applied, *others), status=status, due_ms=tuple(due_ms))
+
+
+def _explain_unwritten(world: World) -> Condition:
+    summary = "the latest certificate, tokens and revocations are not applied"
+    if world.spec.paused:
+        return false(reasons.ACCESS_APPLIED, reasons.PAUSED, f"{summary} until spec.paused is set to false")
+    message = f"{summary}, because Secret {objects.access_secret(world.name)} is not written; see the other conditions"
+    return false(reasons.ACCESS_APPLIED, reasons.ACCESS_PENDING, message)
+
+
+def _access_secrets(applier: Applier) -> dict[str, Object]:
+    return access.select_access_secrets(applier.owned("Secret"))
+
+
+def _has_policy(applier: Applier, world: World) -> bool:
+    return objects.access_secret(world.name) in _access_secrets(applier)
+
+
+def _generated_secrets(applier: Applier) -> dict[str, Object]:
+    """Return the Secrets of the World's generated tokens, by token name."""
+    by_token = {label(secret, access.TOKEN_LABEL): secret for secret in applier.owned("Secret").values()}
+    return {name: secret for name, secret in by_token.items() if name}
+
+
+def _templates(applier: Applier) -> list[Object]:
+    return [deployment["spec"]["template"] for deployment in applier.owned("Deployment").values()]
+
+
+def _pods_and_templates(applier: Applier) -> list[Object]:
+    """Return the node pods that have not ended, and the templates from which Kubernetes may create more of them."""
+    pods = [pod for kind in ("validator", *FOLLOWERS) for pod in applier.pods_of(kind)]
+    return [*(pod for pod in pods if not read_pod_state(name_of(pod), pod).finished), *_templates(applier)]
+
+
+def _may_close_peers(scope: WorldScope) -> bool:
+    """Return whether every node that is not a member has the internal key.
+
+    A gateway without the key would be cut off while it holds acknowledged actions, even if it is already terminating.
+    """
+    voters = [name for name, node in scope.validators.items() if node.votes]
+    pods = [pod for name, pod in scope.backend.pods.items() if name not in voters and not pod.finished]
+    return all(pod.is_protected for pod in pods) and all(map(is_protected, _templates(scope.applier)))
+
+
+def _revisions_of(scope: WorldScope, reports: NodeReports) -> dict[str, str | None]:
+    """Return the access revision of each node that may be serving clients or peers."""
+    revisions: dict[str, str | None] = {}
+    for name, pod in scope.backend.pods.items():
+        if pod.finished:
+            continue
+        if not pod.is_protected:
+            revisions[name] = ""
+        elif name in reports.statuses:
+            revisions[name] = reports.statuses[name].access_revision
+        elif pod.started and name not in reports.startups:
+            revisions[name] = None
+    return revisions
+
+
+class _AccessWriter:
+    """Plans a World's policy from its current Secrets, and writes the result."""
+
+    def __init__(
+        self,
+        context: Context,
+        applier: Applier,
+        world: World,
+        referenced: Referenced,
+        *,
+        revisions: Revisions | None,
+        may_close_peers: bool,
+    ):
+        self._context = context
+        self._applier = applier
+        self._world = world
+        owned = applier.owned("Secret")
+        self._inputs = AccessInputs(
+            world_name=world.name,
+            spec=world.spec,
+            internal_key=access.read_internal_key(world.name, owned) or secrets.token_hex(32),
+            referenced={key[2]: data_of(live) for key in access_references(world) if (live := referenced.get(key))},
+            generated={},
+            previous=access.read_policy(world.name, owned),
+            revisions=revisions,
+            may_close_peers=may_close_peers,
+        )
+        self._unwritable: dict[str, str] = {}
+
+    def plan(self) -> AccessPlan:
+        generated = {name: data_of(secret) for name, secret in _generated_secrets(self._applier).items()}
+        inputs = dataclasses.replace(self._inputs, generated=generated, unwritable=self._unwritable)
+        return plan_access(inputs, now_ms=self._context.now_ms(), random_bytes=secrets.token_bytes)
+
+    async def write(self) -> AccessPlan:
+        """Write the token Secrets and then the policy, and return the plan of that policy.
+
+        A token whose Secret cannot be written is planned again without the change, so that the other edits apply.
+        """
+        plan = self.plan()
+        while failures := await self._write_tokens(plan):
+            self._unwritable |= failures
+            plan = self.plan()
+        for name in plan.deletes:
+            try:
+                await self._applier.delete(_generated_secrets(self._applier)[name])
+            except KubernetesError as error:
+                # The policy revokes the token all the same, and the next reconcile tries again.
+                log.warning("failed to delete the Secret of the removed token %s: %s", name, error)
+        await self._ensure(access.access_secret(self._world.metadata, plan.policy))
+        await self._ensure(access.internal_secret(self._world.metadata, plan.policy.internal_key))
+        return plan
+
+    async def _ensure(self, desired: Object) -> None:
+        name = name_of(desired)
+        if name in self._applier.owned("Secret") and name not in _access_secrets(self._applier):
+            self._applier.foreign.append(f"Secret {name}")
+        else:
+            await self._applier.ensure(desired)
+
+    async def _write_tokens(self, plan: AccessPlan) -> dict[str, str]:
+        """Write the changed token Secrets, and return the problem of each one that fails, by token name."""
+        failures = {}
+        for token, data in plan.writes.items():
+            name = token_secret_name(self._world.name, token)
+            try:
+                problem = await self._write_token(token, name, data)
+            except Conflict:
+                raise  # the plan was made from an outdated Secret
+            except KubernetesError as error:
+                log.warning("failed to write Secret %s: %s", name, error)
+                problem = (
+                    f"Secret {name} cannot be written (HTTP status {error.status}). Check the namespace's quota and"
+                    " admission policies; the operator's log has the details"
+                )
+            if problem:
+                failures[token] = problem
+        return failures
+
+    async def _write_token(self, token: str, name: str, data: SecretData) -> str:
+        """Create or update the Secret of a generated token. Return a message if another Secret has its name.
+
+        That Secret is not recorded as a foreign object, which would keep the operator from creating any pod.
+        """
+        desired = access.token_secret(self._world.metadata, name, token=token, data=data)
+        live = _generated_secrets(self._applier).get(token)
+        if live is not None:
+            version = {"resourceVersion": live["metadata"]["resourceVersion"]}
+            removals = dict.fromkeys(live.get("data") or {})
+            await self._applier.patch(live, {"metadata": version, "data": {**removals, **desired["data"]}})
+            return ""
+        other = await self._context.kube.get("Secret", self._world.metadata.namespace, name)
+        if other is None:
+            stored = await self._applier.create(desired)
+            return "" if stored else f"Secret {name} cannot be created; see the Degraded condition"
+        has_labels = label(other, access.TOKEN_LABEL) == token and label(other, WORLD_LABEL) == self._world.name
+        if has_labels and objects.belongs_to(other, self._world.metadata.uid):
+            raise Conflict(f"Secret {name} was created after the list of Secrets was read", status=409)
+        return (
+            f"Secret {name} exists, but was not generated for this token. Refer to it with secretRef, or give the token"
+            " another name"
+        )
+
+
+async def _refresh_mounts(applier: Applier, world: World, revisions: Revisions, *, now_ms: int) -> list[int]:
+    """Annotate the pods whose access file may be outdated. Return the times at which to check them again.
+
+    The annotation has the revision, and the times of the first and the latest request to refresh it.
+    """
+    policy = access.read_policy(world.name, applier.owned("Secret"))
+    if policy is None:
+        return []
+    requests, due_ms = [], []
+    for pod in (pod for kind in (*FOLLOWERS, "validator") for pod in applier.pods_of(kind)):
+        if not is_protected(pod) or objects.is_deleting(pod):
+            continue
+        match = re.fullmatch(rf"{policy.revision}\.(\d{{1,15}})\.(\d{{1,15}})", annotation(pod, ACCESS_REVISION))
+        first_ms, last_ms = (int(match[1]), int(match[2])) if match else (now_ms, now_ms)
+        interval_ms = min(max((last_ms - first_ms) // 4, MIN_REFRESH_MS), MAX_REFRESH_MS)
+        is_behind = revisions.get(name_of(pod)) not in (None, policy.revision)
+        if match is None or (is_behind and abs(now_ms - last_ms) >= interval_ms):
+            requests.append(_annotate(applier, pod, f"{policy.revision}.{first_ms}.{now_ms}"))
+            last_ms = now_ms
+        if is_behind:
+            due_ms.append(last_ms + interval_ms)
+    # One failure must not cancel the requests for the other pods.
+    for result in await asyncio.gather(*requests, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+    return due_ms
+
+
+async def _annotate(applier: Applier, pod: Object, value: str) -> None:
+    try:
+        await applier.annotate(pod, {ACCESS_REVISION: value})
+    except KubernetesError as error:
+        if error.status != 404:
+            raise

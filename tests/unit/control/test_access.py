@@ -1,0 +1,190 @@
+"""The pure planner of a world's access policy: tokens, their rotation and revocation, and the certificate."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from typing import Any
+
+import pytest
+
+from agentworld_client.util.clock import unix_ms
+from agentworld_control.access import AccessInputs, AccessPlan, plan_access
+from agentworld_control.access_status import access_conditions, access_status
+from agentworld_core.access import AccessPolicy, ServerCertificate, token_digest
+from agentworld_core.manifests.fields import read_spec
+from agentworld_core.manifests.world_spec import WorldSpec
+from tests.authority import Authority
+
+DAY_MS = 86_400_000
+VALUE, OTHER = "a-token-of-the-user-1", "a-token-of-the-user-2"
+TEAM = {"name": "team", "role": "Submit"}
+AUDIT = {"name": "audit", "role": "Read", "secretRef": {"name": "mine"}}
+
+
+class Store:
+    """The Secrets and the policy of one world, to which each plan is applied."""
+
+    def __init__(self) -> None:
+        self.referenced: dict[str, dict[str, bytes]] = {}
+        self.generated: dict[str, dict[str, bytes]] = {}
+        self.policy: AccessPolicy | None = None
+        self.now_ms = unix_ms()
+
+    def apply(self, *tokens: dict[str, Any], tls: bool = False, is_loaded: bool = True, **inputs: Any) -> AccessPlan:
+        """Plan and store a World with these tokens. ``is_loaded`` tells whether its node has the last policy."""
+        gateway = {"access": {"tokens": list(tokens)}, **({"tls": {"secretRef": {"name": "tls"}}} if tls else {})}
+        self.spec = read_spec(WorldSpec, {"worldId": "aurora", "gateway": gateway})
+        planned = AccessInputs(
+            world_name="aurora",
+            spec=self.spec,
+            internal_key="ab" * 32,
+            referenced=self.referenced,
+            generated=self.generated,
+            previous=self.policy,
+            revisions={"node": self.policy.revision if self.policy and is_loaded else None},
+            **inputs,
+        )
+        self.plan = plan = plan_access(planned, now_ms=self.now_ms, random_bytes=secrets.token_bytes)
+        self.generated = {name: dict(data) for name, data in {**self.generated, **plan.writes}.items()}
+        for name in plan.deletes:
+            del self.generated[name]
+        self.policy = AccessPolicy.from_dict(json.loads(plan.policy.to_json()))
+        return plan
+
+    def role_of(self, value: str) -> str | None:
+        assert self.policy is not None
+        assert self.policy.clients is not None
+        grant = self.policy.clients.find_grant(value, now_ms=self.now_ms)
+        return None if grant is None else grant.role
+
+    def team(self, key: str = "token") -> str:
+        return self.generated["team"][key].decode()
+
+    def reasons(self) -> list[str]:
+        revisions = {"node": self.plan.policy.revision}
+        return [item.reason for item in access_conditions(self.spec, self.plan, revisions, now_ms=self.now_ms)]
+
+    def set_certificate(self, certificate: ServerCertificate) -> None:
+        self.referenced["tls"] = {"tls.crt": certificate.chain.encode(), "tls.key": certificate.private_key.encode()}
+
+
+@pytest.fixture
+def store() -> Store:
+    started = Store()
+    started.apply(TEAM)
+    return started
+
+
+def test_generated_token_is_stable_and_appears_in_no_status_or_repr(store: Store) -> None:
+    before = store.policy
+    plan = store.apply(TEAM)
+    assert (plan.policy, plan.writes, store.role_of(store.team())) == (before, {}, "Submit")
+    public = json.dumps(access_status(store.spec, plan)) + repr(plan)
+    assert store.team() not in public + plan.policy.to_json()
+    assert token_digest(store.team()) not in public
+
+
+def test_rotation_publishes_a_value_only_after_all_nodes_accept_it_and_ends_the_overlap(store: Store) -> None:
+    old, rotated = store.team(), {**TEAM, "generation": 2}
+    store.apply(rotated)
+    new = store.team("next")
+    store.apply(rotated, is_loaded=False)
+    assert (store.team(), store.role_of(new), store.reasons()) == (old, "Submit", ["AccessPending"])
+    plan = store.apply(rotated)
+    assert (store.team(), store.role_of(old), store.reasons()) == (new, "Submit", ["AsExpected"])
+    assert plan.due_ms == store.now_ms // 1000 * 1000 + DAY_MS
+    store.now_ms += DAY_MS
+    assert store.role_of(old) is None, "the overlap ends without the control plane"
+    store.apply(rotated)
+    assert set(store.generated["team"]) == {"token", "generation"}
+
+
+@pytest.mark.parametrize("unwritable", [{}, {"team": "is rejected"}])
+def test_rotation_without_overlap_waits_for_no_node_and_no_write(store: Store, unwritable: dict[str, str]) -> None:
+    old = store.team()
+    store.apply({**TEAM, "generation": 2, "overlap": "0s"}, is_loaded=False, unwritable=unwritable)
+    assert store.role_of(old) is None
+
+
+def test_lower_generation_keeps_the_current_value_and_the_next_increase_rotates(store: Store) -> None:
+    first = store.team()
+    store.apply({**TEAM, "generation": 2, "overlap": "0s"})
+    second = store.team()
+    store.apply(TEAM)
+    assert (store.team(), store.role_of(first)) == (second, None)
+    store.apply({**TEAM, "generation": 2, "overlap": "0s"})
+    assert store.team() not in (first, second)
+
+
+def test_token_that_is_added_again_gets_a_new_value_even_if_its_secret_survived(store: Store) -> None:
+    old, leftover = store.team(), dict(store.generated)
+    assert store.apply().deletes == ("team",)
+    store.generated = leftover
+    store.apply(TEAM)
+    assert (store.role_of(old), store.role_of(store.team())) == (None, "Submit")
+
+
+def test_new_token_keeps_its_value_while_the_policy_cannot_be_written() -> None:
+    store = Store()
+    empty = store.apply().policy
+    store.apply(TEAM)
+    store.policy = empty
+    assert store.apply(TEAM).writes == {}
+
+
+def test_generated_secret_survives_while_a_token_refers_to_it(store: Store) -> None:
+    store.referenced["aurora-token-team"] = store.generated["team"]
+    store.apply({**TEAM, "secretRef": {"name": "aurora-token-team"}})
+    assert store.role_of(store.team()) == "Submit"
+
+
+def test_referenced_token_may_be_pasted_and_has_an_overlap(store: Store) -> None:
+    store.referenced["mine"] = {"token": f"\ufeff {VALUE}\r\n".encode(), "previous": OTHER.encode()}
+    store.apply(AUDIT)
+    assert (store.role_of(VALUE), store.role_of(OTHER), store.reasons()) == ("Read", "Read", ["AsExpected"])
+
+
+@pytest.mark.parametrize("data", [None, {}, {"token": b""}, {"token": b"short"}, {"token": b"\xff" * 20}])
+def test_unusable_secret_drops_its_token_and_delays_no_revocation(store: Store, data: dict[str, bytes] | None) -> None:
+    store.referenced["mine"] = {"token": VALUE.encode()}
+    store.apply(TEAM, AUDIT)
+    revoked = store.team()
+    store.referenced = {} if data is None else {"mine": {**data, "previous": VALUE.encode()}}
+    (problem,) = store.apply(AUDIT).problems
+    assert (store.role_of(VALUE), store.role_of(revoked), store.reasons()) == (None, None, ["TokenUnusable"])
+    assert "Secret mine" in problem
+
+
+def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -> None:
+    value = store.team()
+    store.referenced["mine"] = {"token": value.encode()}
+    for _ in range(2):
+        (problem,) = store.apply(TEAM, AUDIT).problems
+        assert "audit and team have the same value" in problem
+        assert (store.team(), store.role_of(value)) == (value, "Read")
+
+
+def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store: Store) -> None:
+    authority = Authority()
+    assert (store.apply(tls=True).policy.tls or ServerCertificate(chain="x")).chain == ""
+    assert store.reasons() == ["AsExpected", "CertificateUnusable"]
+    good = authority.issue()
+    for certificate, reason in [
+        (good, "AsExpected"),
+        (ServerCertificate(chain=good.chain, private_key=authority.issue().private_key), "CertificateUnusable"),
+        (authority.issue(from_day=-9, to_day=-1), "Expired"),
+        (authority.issue(from_day=1), "NotYetValid"),
+    ]:
+        store.set_certificate(certificate)
+        tls = store.apply(tls=True).policy.tls
+        assert tls is not None
+        assert (tls.chain, bool(tls.problem), store.reasons()[1]) == (good.chain, reason != "AsExpected", reason)
+
+
+def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_policy(store: Store) -> None:
+    store.set_certificate(Authority().issue())
+    before = store.apply(tls=True).policy
+    store.now_ms += 80 * DAY_MS
+    assert store.apply(tls=True).policy == before
+    assert store.reasons() == ["AsExpected", "ExpiringSoon"]

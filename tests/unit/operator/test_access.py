@@ -1,0 +1,273 @@
+"""Protected Worlds: their Secrets and pods, rolling protection on and off, revocations, and the conditions."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from agentworld_client.credentials import NodeIdentityCheck, internal_credentials
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.access import AccessPolicy
+from agentworld_operator.errors import KubernetesError
+from agentworld_operator.plan.access import read_policy
+from agentworld_operator.plan.pod_state import is_protected
+from agentworld_operator.reconcile.world import needs_reconcile
+from agentworld_operator.resources.objects import data_of, to_base64
+from tests.authority import Authority
+from tests.unit.operator.harness import START_MS, Harness, running
+
+TEAM = {"name": "team", "role": "Submit"}
+AUDIT = {"name": "audit", "role": "Read", "secretRef": {"name": "mine"}}
+VALUE = "a-token-of-the-user"
+TLS = {"secretRef": {"name": "tls"}}
+APPLIED = ("True", "AsExpected")
+
+
+async def protected() -> Harness:
+    return await running(1, gateway={"access": {"tokens": [TEAM]}}, network={"peers": "Members"})
+
+
+def set_tokens(harness: Harness, *tokens: dict[str, Any]) -> None:
+    harness.apply("World", "aurora", gateway={"access": {"tokens": list(tokens)}})
+
+
+def write_secret(harness: Harness, name: str, entries: dict[str, str]) -> None:
+    data = {key: to_base64(value.encode()) for key, value in entries.items()}
+    harness.kube.objects.pop(("Secret", "default", name), None)
+    metadata = {"name": name, "namespace": "default"}
+    harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
+
+
+def write_certificate(harness: Harness, *, days_left: float) -> None:
+    start_day = (START_MS - unix_ms()) / 86_400_000
+    certificate = Authority().issue(from_day=start_day - 80, to_day=start_day + days_left)
+    write_secret(harness, "tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+
+
+def entry(harness: Harness, secret: str = "aurora-token-team", key: str = "token") -> str:
+    return data_of(harness.kube.read("Secret", secret))[key].decode()
+
+
+def policy_of(harness: Harness) -> AccessPolicy:
+    policy = read_policy("aurora", {"aurora-access": harness.kube.read("Secret", "aurora-access")})
+    assert policy is not None
+    return policy
+
+
+def accepting(harness: Harness, token: str) -> list[str]:
+    """Return the pods whose nodes accept a token."""
+    rules = {pod: node.access.clients for pod, node in harness.nodes.nodes.items() if node.access}
+    return sorted(pod for pod, item in rules.items() if item and item.find_grant(token, now_ms=harness.now_ms))
+
+
+def condition(harness: Harness, kind: str = "AccessApplied") -> tuple[str, str]:
+    return harness.condition("World", "aurora", kind)
+
+
+async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> None:
+    harness = await protected()
+    assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
+    assert accepting(harness, entry(harness)) == sorted(harness.nodes.restarts) == ["aurora-0", "aurora-gateway-0"]
+    (container,) = harness.kube.read("Pod", "aurora-0")["spec"]["containers"]
+    assert container["args"][3:] == ["--access-file", "/etc/agentworld/access/access.json", "--internal-port", "8081"]
+    assert container["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": "internal", "scheme": "HTTPS"}
+    row = {**TEAM, "secretName": "aurora-token-team", "secretKey": "token", "accepted": True, "generation": 1}
+    assert harness.world["access"] == {"peers": "Members", "anonymous": "None", "tokens": [row]}
+    await harness.settle()
+    validator = next(pod for pod in harness.outcome.pods if pod.name == "aurora-0")
+    peer_ids = frozenset([harness.nodes.nodes["aurora-0"].peer_id])
+    assert validator.credentials == internal_credentials(policy_of(harness).key, peer_ids)
+    assert isinstance(validator.credentials.tls, NodeIdentityCheck)
+
+
+async def test_protection_is_rolled_on_and_off_one_pod_at_a_time() -> None:
+    harness = await running(4)
+    harness.apply("World", "aurora", gateway={"access": {"tokens": [TEAM]}}, network={"peers": "Members"})
+    for _ in range(60):
+        is_open = {pod: node.access is None for pod, node in harness.nodes.nodes.items()}
+        await harness.once()
+        assert harness.world["validators"]["ready"] >= 3
+        if is_open["aurora-gateway-0"]:
+            assert policy_of(harness).peers == "Anyone"
+        if condition(harness) == APPLIED:
+            break
+        assert condition(harness, "Reconciling")[0] == "True"
+    assert not any(is_open.values())
+    assert (len(accepting(harness, entry(harness))), policy_of(harness).peers) == (5, "Members")
+    assert harness.events("AccessUpdated")
+
+    harness.apply("World", "aurora", gateway={"access": None}, network={"peers": None})
+    for _ in range(60):
+        await harness.once()
+        if "aurora-access" not in harness.kube.names("Secret"):
+            break
+    assert not any(is_protected(harness.kube.read("Pod", name)) for name in harness.kube.names("Pod"))
+    assert not {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
+    assert (condition(harness), harness.world.get("access")) == (("", ""), None)
+
+
+async def test_gateways_keep_serving_until_the_first_certificate_is_issued() -> None:
+    harness = await running(1)
+    harness.apply("World", "aurora", gateway={"tls": TLS})
+    await harness.settle()
+    assert harness.nodes.nodes["aurora-gateway-0"].access is None
+    assert condition(harness, "CertificateValid") == ("False", "CertificateUnusable")
+    assert [condition(harness), condition(harness, "Degraded")[0]] == [("False", "AccessPending"), "True"]
+    write_certificate(harness, days_left=3)
+    assert await needs_reconcile(harness.context, harness.outcome)
+    await harness.settle()
+    assert [condition(harness), condition(harness, "CertificateValid")] == [APPLIED, ("False", "ExpiringSoon")]
+    assert [condition(harness, kind)[0] for kind in ("Degraded", "Stalled", "Reconciling")] == ["False"] * 3
+    assert len(harness.events("ExpiringSoon")) == 1
+    assert harness.world["endpoints"]["gateway"].startswith("https://")
+    assert harness.outcome.requeue_seconds == 3600
+
+
+async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap() -> None:
+    harness = await protected()
+    old, restarts = entry(harness), [*harness.nodes.restarts]
+    set_tokens(harness, {**TEAM, "generation": 2, "overlap": "10m"})
+    for _ in range(4):
+        await harness.once()
+        assert len(accepting(harness, entry(harness))) == len(accepting(harness, old)) == 2
+    assert (entry(harness, key="previous"), harness.nodes.restarts) == (old, restarts)
+    assert 500 < (harness.outcome.requeue_seconds or 0) < 600
+    public = json.dumps([item for key, item in harness.kube.objects.items() if key[0] != "Secret"])
+    assert old not in public
+    assert entry(harness) not in public
+
+
+@pytest.mark.parametrize("obstacle", ["hold", "invalid", "invalid world", "failure", "undeletable"])
+async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obstacle: str) -> None:
+    harness = await protected()
+    token = entry(harness)
+    set_tokens(harness, AUDIT)  # its Secret does not exist
+    if obstacle == "hold":
+        harness.apply("World", "aurora", updateStrategy={"pause": True}, image={"tag": "next"})
+    elif obstacle == "invalid":
+        harness.apply("Validator", "extra", world="aurora", weight=-1)
+    elif obstacle == "invalid world":
+        harness.apply("World", "aurora", validators={"replicas": -1})
+    elif obstacle == "undeletable":
+        harness.kube.forbidden.append("delete Secret aurora-token-team")
+    if obstacle == "failure":
+        harness.kube.forbidden.append("status World aurora")
+        with pytest.raises(KubernetesError):
+            await harness.once()
+        harness.nodes.step()
+    else:
+        await harness.once()
+    assert accepting(harness, token) == []
+
+
+async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> None:
+    harness = await protected()
+    set_tokens(harness, TEAM, AUDIT)
+    for _ in range(8):
+        await harness.once()
+    assert [condition(harness), condition(harness, "Stalled")] == [
+        ("False", "TokenUnusable"),
+        ("True", "TokenUnusable"),
+    ]
+    assert (condition(harness, "Ready"), len(harness.events("TokenUnusable"))) == (APPLIED, 1)
+    write_secret(harness, "mine", {"token": VALUE})
+    assert await needs_reconcile(harness.context, harness.outcome)
+    await harness.settle()
+    assert (condition(harness), len(accepting(harness, VALUE))) == (APPLIED, 2)
+
+
+async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy() -> None:
+    harness = await protected()
+    token, harness.nodes.stale_mounts = entry(harness), ["aurora-gateway-0"]
+    set_tokens(harness)
+    await harness.once()
+    await harness.once()
+    assert (condition(harness), harness.outcome.requeue_seconds) == (("False", "AccessPending"), 2)
+    harness.nodes.stale_mounts = []
+    await harness.once()
+    assert accepting(harness, token) == []
+
+
+async def test_silent_node_and_pause_are_never_reported_as_applied() -> None:
+    harness = await protected()
+    harness.nodes.unreachable = ["aurora-gateway-0"]
+    await harness.once()
+    assert condition(harness) == ("Unknown", "NodesUnreachable")
+    harness.apply("World", "aurora", paused=True, gateway={"access": {"tokens": []}})
+    await harness.once()
+    assert [condition(harness), condition(harness, "Reconciling")] == [("False", "Paused"), ("True", "Paused")]
+    assert harness.world["access"]["tokens"][0]["name"] == "team"
+
+
+@pytest.mark.parametrize("lost", [["internal"], ["access"], ["internal", "access"], ["token-team"]])
+async def test_deleted_secrets_are_generated_again(lost: list[str]) -> None:
+    harness = await protected()
+    key, token = entry(harness, "aurora-internal", "key"), entry(harness)
+    for name in lost:
+        harness.kube.remove("Secret", f"aurora-{name}")
+    await harness.settle()
+    assert (condition(harness), len(accepting(harness, entry(harness)))) == (APPLIED, 2)
+    assert (entry(harness, "aurora-internal", "key") == key) == (len(lost) == 1)
+    assert bool(accepting(harness, token)) == (lost != ["token-team"])
+
+
+async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_pod() -> None:
+    harness = await protected()
+    write_secret(harness, "aurora-token-other", {"token": VALUE})
+    set_tokens(harness, TEAM, {"name": "other", "role": "Submit"})
+    harness.kube.remove("Pod", "aurora-0")
+    await harness.settle()
+    assert (entry(harness, "aurora-token-other"), accepting(harness, VALUE)) == (VALUE, [])
+    assert (condition(harness), len(accepting(harness, entry(harness)))) == (("False", "TokenUnusable"), 2)
+
+
+@pytest.mark.parametrize("is_foreign", [True, False])
+async def test_no_validator_is_replaced_while_the_access_secret_cannot_be_written(is_foreign: bool) -> None:
+    harness = await running(1, gateway={"replicas": 0})
+    if is_foreign:
+        write_secret(harness, "aurora-access", {"mine": VALUE})
+    else:
+        harness.kube.forbidden.append("apply Secret aurora-access")
+    set_tokens(harness, TEAM)
+    for _ in range(6):
+        await harness.once()
+    assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "AccessPending"))
+    assert condition(harness, "Degraded") == ("True", "ForeignObject" if is_foreign else "ObjectsRefused")
+
+
+async def test_canary_keeps_an_image_without_access_control_from_replacing_a_validator() -> None:
+    harness = await running(1, gateway={"replicas": 0})
+    set_tokens(harness, TEAM)
+    await harness.once()
+    (check,) = harness.kube.read("Pod", "aurora-0.canary")["spec"]["initContainers"]
+    assert check["args"] == ["node", "--access-file", "unused", "--help"]
+    state = {"terminated": {"exitCode": 2, "message": "Error: No such option: --access-file"}}
+    status = {"phase": "Failed", "initContainerStatuses": [{"name": "access", "state": state}]}
+    harness.kube.merge("Pod", "aurora-0.canary", {"status": status})
+    await harness.once()
+    assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "ImageTooOld"))
+
+
+async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key() -> None:
+    harness = await protected()
+    harness.kube.remove("World", "aurora")
+    remaining = {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
+    assert remaining == {"aurora-token-team"}
+
+
+@pytest.mark.parametrize(
+    ("spec", "reason"),
+    [
+        ({"gateway": {"service": {"type": "NodePort"}}}, "NoAccessControl"),
+        ({"gateway": {"ingress": {"host": "aurora.example.com"}, "access": {}}}, "NoTls"),
+        ({"gateway": {"ingress": {"host": "aurora.example.com", "tls": {}}, "access": {}}}, ""),
+        ({"gateway": {"access": {}}, "observers": {"replicas": 1, "service": {"type": "NodePort"}}}, "NoAccessControl"),
+        ({"observers": {"replicas": 0, "service": {"type": "NodePort"}}}, ""),
+    ],
+)
+async def test_exposure_without_protection_is_only_a_warning(spec: dict[str, Any], reason: str) -> None:
+    harness = await running(1, **spec)
+    assert condition(harness, "ExposedUnprotected")[1] == reason
+    assert [condition(harness, kind)[0] for kind in ("Ready", "Degraded", "Reconciling")] == ["True", "False", "False"]
