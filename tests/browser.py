@@ -6,7 +6,9 @@ Chromium is controlled through the DevTools protocol and Firefox through WebDriv
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
+import hashlib
 import itertools
 import json
 from abc import ABC, abstractmethod
@@ -16,6 +18,8 @@ from typing import Any, ClassVar
 
 import aiohttp
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.integration.worlds import until
 from tests.system_packages import provide
@@ -150,6 +154,13 @@ class Chromium(Page):
         ]
 
     @staticmethod
+    def trust_option(certificate: str) -> str:
+        """Return the option with which Chromium accepts the key of this PEM certificate, and no other unknown key."""
+        key = x509.load_pem_x509_certificate(certificate.encode()).public_key()
+        digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+        return f"--ignore-certificate-errors-spki-list={base64.b64encode(digest).decode()}"
+
+    @staticmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         port_file = profile / "DevToolsActivePort"
         lines = port_file.read_text().splitlines() if port_file.exists() else []
@@ -227,14 +238,15 @@ class Firefox(Page):
 
 
 @contextlib.asynccontextmanager
-async def page(folder: Path, kind: type[Page]) -> AsyncIterator[Page]:
+async def page(folder: Path, kind: type[Page], *extra_options: str) -> AsyncIterator[Page]:
     """Start a browser, yield a new page, and kill the browser on exit. Skip the test if the browser is unavailable."""
     missing = provide({kind.package: kind.package})
     if missing is not None:
         pytest.skip(missing)
     profile, log = folder / "profile", folder / "browser.log"
     with log.open("wb") as out:
-        process = await asyncio.create_subprocess_exec(kind.package, *kind.options(profile), stdout=out, stderr=out)
+        options = [*kind.options(profile), *extra_options]
+        process = await asyncio.create_subprocess_exec(kind.package, *options, stdout=out, stderr=out)
     try:
         async with aiohttp.ClientSession() as session:
 

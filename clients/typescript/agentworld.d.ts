@@ -1,27 +1,28 @@
 /**
- * Format the error object of a gateway response as one line of text, as the command line does.
- * @param {{ field?: string, message: string, remedy?: string }} error
+ * The credentials for a gateway with TLS or access control.
+ *
+ * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
+ * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
-export function inWords({ field, message, remedy }: {
-    field?: string;
-    message: string;
-    remedy?: string;
-}): string;
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
  * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
- * @param {AbortSignal} [signal]
+ * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
-export function get(address: string, signal?: AbortSignal): Promise<any>;
+export function get(address: string, options?: AbortSignal | (Credentials & {
+    signal?: AbortSignal;
+})): Promise<any>;
 /**
  * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
- * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @param {Credentials & { gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
-export function description({ gateway, signal }?: {
+export function description({ gateway, signal, token, ca }?: Credentials & {
     gateway?: string;
     signal?: AbortSignal;
 }): Promise<any>;
@@ -30,13 +31,13 @@ export function description({ gateway, signal }?: {
  *
  * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
  * from the state after a single block: the one at `height`, or the latest.
- * @param {{
+ * @param {Credentials & {
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
  * }} which
  * @returns {AsyncGenerator<[string, any], void, void>}
  */
-export function rows({ gateway, module, table, begins, after, height, signal }: {
+export function rows({ gateway, module, table, begins, after, height, signal, token, ca }: Credentials & {
     gateway?: string;
     module: string;
     table: string;
@@ -58,12 +59,13 @@ export function rows({ gateway, module, table, begins, after, height, signal }: 
  *
  * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
  * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
- * @param {{
+ * Throws AccessDenied if the token is revoked.
+ * @param {Credentials & {
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
-export function follow({ gateway, from, kind, agent, signal, patience }?: {
+export function follow({ gateway, from, kind, agent, signal, patience, token, ca, }?: Credentials & {
     gateway?: string;
     from?: number;
     kind?: string;
@@ -71,36 +73,6 @@ export function follow({ gateway, from, kind, agent, signal, patience }?: {
     signal?: AbortSignal;
     patience?: number;
 }): AsyncGenerator<BlockEvents, void, void>;
-/**
- * The gateway returned an error, or could not be reached.
- *
- * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
- */
-export class GatewayError extends Error {
-    /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
-    constructor(message: string, { code, retryable }?: {
-        code?: string;
-        retryable?: boolean;
-    });
-    code: string;
-    retryable: boolean;
-}
-/** An action was refused and had no effect. `code` is the machine-readable reason. */
-export class ActionNotTaken extends Error {
-    /** @param {string} message @param {string} code */
-    constructor(message: string, code: string);
-    code: string;
-}
-/**
- * The gateway did not report the outcome of an action, which may or may not have been executed.
- *
- * It is safe to submit the error's `action` again, because a world executes each action at most once.
- */
-export class OutcomeUnknown extends Error {
-    /** @param {string} message @param {SignedAction} action */
-    constructor(message: string, action: SignedAction);
-    action: SignedAction;
-}
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
@@ -115,9 +87,9 @@ export class OutcomeUnknown extends Error {
 export class Agent<Actions = Record<string, Record<string, any>>> {
     /**
      * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
-     * @param {Key & { world: string, id: string, gateway?: string }} who
+     * @param {Key & Credentials & { world: string, id: string, gateway?: string }} who
      */
-    constructor({ world, id, key, publicKey, gateway }: Key & {
+    constructor({ world, id, key, publicKey, gateway, token, ca }: Key & Credentials & {
         world: string;
         id: string;
         gateway?: string;
@@ -129,6 +101,8 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
     /** @type {Uint8Array} */
     publicKey: Uint8Array;
     gateway: string;
+    /** @type {Credentials} */
+    credentials: Credentials;
     nonce: number;
     /**
      * Sign an action without submitting it. It can be submitted at any time within ten minutes.
@@ -141,7 +115,8 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
     /**
      * Submit a signed action, and return its receipt once it is committed.
      *
-     * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
+     * The action is executed at most once, however often it is submitted. Throws ActionNotTaken, OutcomeUnknown or
+     * AccessDenied.
      * @param {SignedAction} action
      * @returns {Promise<Receipt>}
      */
@@ -150,7 +125,7 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      * Sign and submit an action, and return its receipt once it is committed.
      *
      * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
-     * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
+     * violates a module's schema is refused before it is signed. Throws the same errors as `submit`.
      * @template {keyof Actions & string} Kind
      * @param {Kind} kind
      * @param {Actions[Kind]} payload
@@ -173,8 +148,9 @@ export class Prover {
      * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
      * @param {string} genesisHash
      * @param {string} [gateway]
+     * @param {Credentials} [credentials]
      */
-    constructor(genesisHash: string, gateway?: string);
+    constructor(genesisHash: string, gateway?: string, { token, ca }?: Credentials);
     genesisHash: string;
     gateway: string;
     /**
@@ -211,6 +187,17 @@ export class Prover {
     }>;
     #private;
 }
+/**
+ * The credentials for a gateway with TLS or access control.
+ *
+ * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
+ * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ */
+export type Credentials = {
+    token?: string | (() => string | Promise<string>);
+    ca?: string | Uint8Array;
+};
 /**
  * A block as `follow` yields it. docs/reference/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  */
@@ -283,6 +270,65 @@ export type Receipt = {
     ok: boolean;
     results?: any;
 };
+/**
+ * The request needs a token (`code` is "unauthenticated", HTTP 401) or another role ("unauthorized", HTTP 403).
+ *
+ * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". It is "" if a proxy has
+ * denied the request.
+ */
+export class AccessDenied extends GatewayError {
+    /** @param {string} message @param {{ code: string, reason?: string }} error */
+    constructor(message: string, { code, reason }: {
+        code: string;
+        reason?: string;
+    });
+    reason: string;
+    /**
+     * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
+     * attempt may have arrived while the token was still valid.
+     * @type {SignedAction | undefined}
+     */
+    action: SignedAction | undefined;
+}
+/** An action was refused and had no effect. `code` is the machine-readable reason. */
+export class ActionNotTaken extends Error {
+    /** @param {string} message @param {string} code */
+    constructor(message: string, code: string);
+    code: string;
+}
+/**
+ * The gateway returned an error, or could not be reached.
+ *
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ */
+export class GatewayError extends Error {
+    /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
+    constructor(message: string, { code, retryable }?: {
+        code?: string;
+        retryable?: boolean;
+    });
+    code: string;
+    retryable: boolean;
+}
+/**
+ * Format the error object of a gateway response as one line of text, as the command line does.
+ * @param {{ field?: string, message: string, remedy?: string }} error
+ */
+export function inWords({ field, message, remedy }: {
+    field?: string;
+    message: string;
+    remedy?: string;
+}): string;
+/**
+ * The gateway did not report the outcome of an action, which may or may not have been executed.
+ *
+ * It is safe to submit the error's `action` again, because a world executes each action at most once.
+ */
+export class OutcomeUnknown extends Error {
+    /** @param {string} message @param {SignedAction} action */
+    constructor(message: string, action: SignedAction);
+    action: SignedAction;
+}
 /**
  * Generate an Ed25519 key pair. `pem` in the result is the private key as the text of a key file.
  * @returns {Promise<Key & { pem: string }>}

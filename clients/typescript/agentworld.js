@@ -649,28 +649,14 @@ function describeSchema(schema) {
   return nullable ? `${text} or null` : text;
 }
 
-// The gateway client: read state, follow blocks, submit actions, and verify responses.
-//
-// This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
-// absolute URLs. clients/typescript bundles this module and its imports into a package.
-
-
-export { makeKey, readKey };
-export { contentId, decode, encode, fromJson, hex, toJson, unhex };
-
-const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
-const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
-const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-/** @type {(gateway: string) => string} */
-const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
+// The errors that the gateway client throws.
 
 /**
  * The gateway returned an error, or could not be reached.
  *
  * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
  */
-export class GatewayError extends Error {
+class GatewayError extends Error {
   /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
   constructor(message, { code = "", retryable = true } = {}) {
     super(message);
@@ -679,8 +665,28 @@ export class GatewayError extends Error {
   }
 }
 
+/**
+ * The request needs a token (`code` is "unauthenticated", HTTP 401) or another role ("unauthorized", HTTP 403).
+ *
+ * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". It is "" if a proxy has
+ * denied the request.
+ */
+class AccessDenied extends GatewayError {
+  /** @param {string} message @param {{ code: string, reason?: string }} error */
+  constructor(message, { code, reason = "" }) {
+    super(message, { code, retryable: false });
+    this.reason = reason;
+    /**
+     * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
+     * attempt may have arrived while the token was still valid.
+     * @type {SignedAction | undefined}
+     */
+    this.action = undefined;
+  }
+}
+
 /** An action was refused and had no effect. `code` is the machine-readable reason. */
-export class ActionNotTaken extends Error {
+class ActionNotTaken extends Error {
   /** @param {string} message @param {string} code */
   constructor(message, code) {
     super(message);
@@ -693,7 +699,7 @@ export class ActionNotTaken extends Error {
  *
  * It is safe to submit the error's `action` again, because a world executes each action at most once.
  */
-export class OutcomeUnknown extends Error {
+class OutcomeUnknown extends Error {
   /** @param {string} message @param {SignedAction} action */
   constructor(message, action) {
     super(message);
@@ -705,9 +711,114 @@ export class OutcomeUnknown extends Error {
  * Format the error object of a gateway response as one line of text, as the command line does.
  * @param {{ field?: string, message: string, remedy?: string }} error
  */
-export function inWords({ field, message, remedy }) {
+function inWords({ field, message, remedy }) {
   return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
 }
+
+// The bearer token and the CA of a request, and their defaults from the environment of Node.js.
+
+
+const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
+const NULL_BODY_STATUSES = [204, 205, 304];
+const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
+const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
+
+const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
+
+/** Return the token of the environment for a request to `url`, or "". A token file is read for every request. */
+function environmentToken(url) {
+  const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
+  // A share link is a credential of its own, and its host must not receive the token of another world.
+  if (new URL(url).pathname.includes("/invite/")) return "";
+  if (token?.trim() || !file) return token ?? "";
+  return readFile(file, "AGENTWORLD_TOKEN_FILE");
+}
+
+/** Return the text of the file that an environment variable names. The error omits the value, which may be a secret. */
+function readFile(path, variable) {
+  const fs = builtinModule("node:fs", variable);
+  try {
+    return fs.readFileSync(path, "utf8");
+  } catch (error) {
+    throw invalidSetting(variable, `cannot read the file (${error.code}); set it to the path of a readable file`);
+  }
+}
+
+/** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
+function builtinModule(name, setting) {
+  if (globalThis.process?.getBuiltinModule) return process.getBuiltinModule(name);
+  throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
+}
+
+const invalidSetting = (setting, problem) =>
+  new GatewayError(`${setting}: ${problem}`, { code: "invalid_field", retryable: false });
+
+/**
+ * Return a token, or the result of a function for it, without the whitespace, quotes and "Bearer " that pasting adds.
+ *
+ * Returns "" if there is no token. Throws AccessDenied if the token is unusable.
+ */
+async function resolveToken(token) {
+  let value;
+  try {
+    value = (typeof token === "function" ? await token() : token) ?? "";
+  } catch (cause) {
+    const error = { code: "unauthenticated", reason: "token_unavailable" };
+    throw Object.assign(new AccessDenied(`the token is not available: ${cause?.message ?? cause}`, error), { cause });
+  }
+  const text = typeof value === "string" ? unquote(unquote(value).replace(PASTED_PREFIX, "")) : null;
+  if (text !== null && /^[!-~]{0,1024}$/.test(text)) return text;
+  const message = "the token must be a string of up to 1024 visible ASCII characters without spaces; copy it again";
+  throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
+}
+
+/** Return the PEM text of the option `ca` or its default, or "" for the system's CAs. Throws GatewayError. */
+function resolveCa(ca) {
+  const file = globalThis.process?.env?.AGENTWORLD_CA_FILE;
+  if (ca === "" || (!ca && !file)) return "";
+  const setting = ca ? "ca" : "AGENTWORLD_CA_FILE";
+  builtinModule("node:https", setting); // fails here, because an error of the request would hide the cause
+  const content = ca || readFile(file, setting);
+  const text = ArrayBuffer.isView(content) ? new TextDecoder().decode(content) : String(content);
+  if (!text.includes(PEM_HEADER))
+    throw invalidSetting(setting, `contains no certificate; use PEM text that includes the line ${PEM_HEADER}`);
+  return text.trim();
+}
+
+/**
+ * Send a request like `fetch`, but trust only the certificates in `ca`, and never follow a redirect.
+ *
+ * The `fetch` of Node.js takes a CA only through a package that would become a dependency.
+ */
+function fetchWithCa(url, ca, { method, headers, body, signal }) {
+  return new Promise((resolve, reject) => {
+    const options = { method, headers, signal, ca, rejectUnauthorized: true, timeout: SOCKET_IDLE_TIMEOUT_MS };
+    const outgoing = builtinModule("node:https", "ca").request(url, options);
+    outgoing.on("error", reject).on("timeout", () => outgoing.destroy(new Error("the connection timed out")));
+    outgoing.on("response", (incoming) => {
+      const { statusCode: status } = incoming;
+      try {
+        const hasBody = !NULL_BODY_STATUSES.includes(status);
+        if (!hasBody) incoming.resume();
+        resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status }));
+      } catch (error) {
+        // Response rejects a status above 599. In an event handler, that error would end the process.
+        outgoing.destroy(error);
+      }
+    });
+    outgoing.end(body);
+  });
+}
+
+// HTTP requests to a gateway, with credentials and retries, and the parser for its event streams.
+
+
+const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
+// A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's role.
+const ROLE_REASONS = ["insufficient_role", "internal_route"];
+const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
+
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Resolve a URL against that of the page. Returns "" if it is invalid. */
 function resolveUrl(address) {
@@ -721,39 +832,125 @@ function resolveUrl(address) {
 /**
  * Send an HTTP request and return the successful response, or throw GatewayError.
  *
- * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
+ * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times. A
+ * denied request is retried once, and only if the token has changed in the meantime.
  */
-async function request(address, accept, { headers = {}, ...options } = {}) {
-  if (!/^https?:/.test(resolveUrl(address))) {
+async function request(address, accept, { headers = {}, token, ca, ...options } = {}) {
+  const url = resolveUrl(address);
+  if (!/^https?:/.test(url)) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  for (let [lastMessage, retries] = ["", 0]; ; retries++) {
-    const response = await fetch(address, { headers: { Accept: accept, ...headers }, ...options }).catch((error) => {
-      throw options.signal?.aborted ? error : new GatewayError("the gateway is not responding");
-    });
+  token ??= () => environmentToken(url);
+  const trustedCa = url.startsWith("https:") ? resolveCa(ca) : "";
+  for (let [lastMessage, retries, wasDenied] = ["", 0, false]; ; retries++) {
+    const sentToken = await resolveToken(token);
+    const response = await send(url, sentToken, trustedCa, { headers: { Accept: accept, ...headers }, ...options });
     if (response.ok) return response;
     const { error, status } = (await response.json().catch(() => null)) ?? {};
+    const denial = parseDenial(response.status, error);
+    if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
+    wasDenied = Boolean(denial);
+    if (denial) continue;
     const pendingMessage = status === "pooled" && "the action is still pending and may be committed later";
     const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
     // A different message means that the gateway is making progress, and a paused world may stay paused for any length
     // of time. Neither should use up the retries.
     if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
-    if (!error?.retry_after_ms || retries === MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
+    if (!error?.retry_after_ms || retries >= MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
     await sleep(error.retry_after_ms);
   }
 }
+
+/** Send one request and return its response, whatever the status. Throws GatewayError if there is none. */
+async function send(url, token, ca, options) {
+  // A redirect is not followed, because it could lead to another origin, which must not get the token.
+  if (token)
+    options = { ...options, redirect: "manual", headers: { ...options.headers, Authorization: `Bearer ${token}` } };
+  const response = await (ca ? fetchWithCa(url, ca, options) : fetch(url, options)).catch((error) => {
+    if (options.signal?.aborted) throw options.signal.reason;
+    throw describeConnectionFailure(error.cause ?? error);
+  });
+  const isRedirect = response.type === "opaqueredirect" || (response.status >= 300 && response.status < 400);
+  if (!isRedirect || !(token || ca)) return response;
+  await response.body?.cancel();
+  const message = "the gateway redirected a request with credentials; use the URL that it redirects to as the gateway";
+  throw new GatewayError(message, { retryable: false });
+}
+
+/** Return the GatewayError for a failed connection. Only Node.js reveals the cause. */
+function describeConnectionFailure({ code, message }) {
+  if (!CERTIFICATE_ERROR_CODES.test(code)) return new GatewayError("the gateway is not responding");
+  let remedy = "set AGENTWORLD_CA_FILE or the option ca to the certificate of the CA that signed it";
+  if (code === "ERR_TLS_CERT_ALTNAME_INVALID") remedy = "use a host name that the certificate lists";
+  if (/EXPIRED|NOT_YET_VALID/.test(code)) remedy = "check this machine's clock, or have the certificate renewed";
+  return new GatewayError(`the gateway's certificate is not trusted: ${message}; ${remedy}`, { retryable: false });
+}
+
+/** Return the AccessDenied for an error response, or null if the response is not about the client's credentials. */
+function parseDenial(httpStatus, error) {
+  if (httpStatus !== 401 && httpStatus !== 403) return null;
+  if (!error?.code || !error.message) {
+    const message = `the gateway or a proxy returned HTTP ${httpStatus}; check the credentials that it needs`;
+    return new AccessDenied(message, { code: httpStatus === 401 ? "unauthenticated" : "unauthorized" });
+  }
+  if (httpStatus === 403 && !ROLE_REASONS.includes(error.reason)) return null;
+  const remedy = error.reason === "missing_token" ? "pass the option token, or set AGENTWORLD_TOKEN" : error.remedy;
+  return new AccessDenied(inWords({ ...error, remedy }), error);
+}
+
+/** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
+async function* readServerSentEvents(body, onChunk) {
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let buffered = ""; ; ) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    onChunk();
+    const messages = (buffered + value).split("\n\n");
+    buffered = messages.pop();
+    for (const message of messages) {
+      const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
+      if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
+    }
+  }
+}
+
+// The gateway client: read state, follow blocks, submit actions, and verify responses.
+//
+// This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
+// absolute URLs. clients/typescript bundles this module and its imports into a package.
+
+
+export { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown };
+export { makeKey, readKey };
+export { contentId, decode, encode, fromJson, hex, toJson, unhex };
+
+const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
+const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
+const ACCESS_CODES = ["unauthenticated", "unauthorized"];
+/** @type {(gateway: string) => string} */
+const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
+
+/**
+ * The credentials for a gateway with TLS or access control.
+ *
+ * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
+ * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
+ */
 
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
  * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
- * @param {AbortSignal} [signal]
+ * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
-export async function get(address, signal) {
-  return fromJson(await (await request(address, "application/json", { signal })).text());
+export async function get(address, options) {
+  const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
+  return fromJson(await (await request(address, "application/json", { signal, token, ca })).text());
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -761,11 +958,11 @@ const descriptionCache = new Map();
 
 /**
  * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
- * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @param {Credentials & { gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
-export function description({ gateway = "", signal } = {}) {
-  const pending = get(`${withTrailingSlash(gateway)}v1/description`, signal);
+export function description({ gateway = "", signal, token, ca } = {}) {
+  const pending = get(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
   // Without a description, payloads are not checked here. The world still refuses invalid ones.
   descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
@@ -776,9 +973,9 @@ export function description({ gateway = "", signal } = {}) {
  *
  * The cached description may be stale, so it is fetched again before a payload is refused.
  */
-async function checkPayload(gateway, kind, payload) {
+async function checkPayload({ gateway, credentials }, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
-  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
+  description({ gateway, ...credentials, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
   const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
   if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
@@ -788,18 +985,18 @@ async function checkPayload(gateway, kind, payload) {
  *
  * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
  * from the state after a single block: the one at `height`, or the latest.
- * @param {{
+ * @param {Credentials & {
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
  * }} which
  * @returns {AsyncGenerator<[string, any], void, void>}
  */
-export async function* rows({ gateway = "", module, table, begins = "", after = "", height, signal }) {
+export async function* rows({ gateway = "", module, table, begins = "", after = "", height, signal, token, ca }) {
   const tablePrefix = `row/${module}/${table}/`;
   for (let next = after && tablePrefix + after; next !== null; ) {
     const query = new URLSearchParams({ prefix: tablePrefix + begins, after: next, limit: "256" });
     if (height !== undefined) query.set("height", `${height}`);
-    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, signal);
+    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
     ({ height, next } = page);
     for (const { key, value_cbor: row } of page.entries) yield [key.slice(tablePrefix.length), decode(unhex(row))];
   }
@@ -819,12 +1016,15 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  *
  * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
  * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
- * @param {{
+ * Throws AccessDenied if the token is revoked.
+ * @param {Credentials & {
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
-export async function* follow({ gateway = "", from, kind = "", agent = "", signal, patience = 300_000 } = {}) {
+export async function* follow({
+  gateway = "", from, kind = "", agent = "", signal, patience = 300_000, token, ca,
+} = {}) {
   const baseUrl = withTrailingSlash(gateway);
   let next = from;
   for (let lastContact = Date.now(); ; await sleep(1000)) {
@@ -838,13 +1038,14 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      next ??= (await get(`${baseUrl}v1/status`, connection.signal)).head.height + 1;
+      const options = { signal: connection.signal, token, ca };
+      next ??= (await get(`${baseUrl}v1/status`, options)).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
-      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", {
-        signal: connection.signal,
-      });
+      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
+        // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
+        if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
         clearTimeout(timer); // the time that the caller spends on a block must not count as idle
         if (data) yield data;
@@ -859,22 +1060,6 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
     } finally {
       clearTimeout(timer);
       connection.abort(); // this also closes the connection when the caller stops iterating
-    }
-  }
-}
-
-/** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
-async function* readServerSentEvents(body, onChunk) {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let buffered = ""; ; ) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    onChunk();
-    const messages = (buffered + value).split("\n\n");
-    buffered = messages.pop();
-    for (const message of messages) {
-      const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
-      if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
     }
   }
 }
@@ -904,12 +1089,13 @@ async function submitInOrder(agent, pendingAction) {
   }
 }
 
-/** Post an action and return its receipt once it is committed. Throws ActionNotTaken or OutcomeUnknown. */
+/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
 async function submitAndWait(agent, action) {
   let receipt;
   try {
     receipt = await postAction(agent, action, "?wait=committed");
   } catch (error) {
+    if (error instanceof AccessDenied) throw Object.assign(error, { action });
     if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
     throw new OutcomeUnknown(error.message, action);
   }
@@ -917,8 +1103,8 @@ async function submitAndWait(agent, action) {
   return receipt;
 }
 
-async function postAction({ gateway }, { bytes }, query) {
-  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes };
+async function postAction({ gateway, credentials }, { bytes }, query) {
+  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
   return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
 }
 
@@ -938,9 +1124,9 @@ async function postAction({ gateway }, { bytes }, query) {
 export class Agent {
   /**
    * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
-   * @param {Key & { world: string, id: string, gateway?: string }} who
+   * @param {Key & Credentials & { world: string, id: string, gateway?: string }} who
    */
-  constructor({ world, id, key, publicKey, gateway = "" }) {
+  constructor({ world, id, key, publicKey, gateway = "", token, ca }) {
     this.world = world;
     this.id = id;
     /** @type {PrivateKey} */
@@ -948,6 +1134,9 @@ export class Agent {
     /** @type {Uint8Array} */
     this.publicKey = publicKey;
     this.gateway = withTrailingSlash(gateway);
+    // The token is wrapped in a function, so that logging the agent does not reveal it.
+    /** @type {Credentials} */
+    this.credentials = { token: typeof token === "string" ? () => token : token, ca };
     this.nonce = 0;
   }
 
@@ -965,7 +1154,8 @@ export class Agent {
   /**
    * Submit a signed action, and return its receipt once it is committed.
    *
-   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
+   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken, OutcomeUnknown or
+   * AccessDenied.
    * @param {SignedAction} action
    * @returns {Promise<Receipt>}
    */
@@ -977,7 +1167,7 @@ export class Agent {
    * Sign and submit an action, and return its receipt once it is committed.
    *
    * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
-   * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
+   * violates a module's schema is refused before it is signed. Throws the same errors as `submit`.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
@@ -986,7 +1176,7 @@ export class Agent {
   async act(kind, payload) {
     // Copy the payload, because the caller may modify it before it is signed.
     const action = prepareAction(this, kind, decode(encode(payload)));
-    return submitInOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signAction(action)));
+    return submitInOrder(this, checkPayload(this, kind, action.payload).then(() => signAction(action)));
   }
 
   /**
@@ -1012,6 +1202,7 @@ function prepareAction(agent, kind, payload) {
  * Each method throws if the verification fails.
  */
 export class Prover {
+  #credentials;
   #directories = [];
   /** @type {Promise<any>} */
   #lastLookup = Promise.resolve();
@@ -1020,14 +1211,17 @@ export class Prover {
    * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
    * @param {string} genesisHash
    * @param {string} [gateway]
+   * @param {Credentials} [credentials]
    */
-  constructor(genesisHash, gateway = "") {
+  constructor(genesisHash, gateway = "", { token, ca } = {}) {
+    this.#credentials = { token, ca };
     this.genesisHash = genesisHash;
     this.gateway = withTrailingSlash(gateway);
   }
 
   async #fetchCbor(path) {
-    return new Uint8Array(await (await request(this.gateway + path, "application/cbor")).arrayBuffer());
+    const response = await request(this.gateway + path, "application/cbor", this.#credentials);
+    return new Uint8Array(await response.arrayBuffer());
   }
 
   /** Return the verified membership directory of an epoch. */
@@ -1058,7 +1252,7 @@ export class Prover {
    * @returns {Promise<Bundle | null>}
    */
   async head() {
-    const { head } = await get(`${this.gateway}v1/status`);
+    const { head } = await get(`${this.gateway}v1/status`, this.#credentials);
     return head.height ? this.block(head.height) : null;
   }
 
@@ -1084,7 +1278,8 @@ export class Prover {
    */
   async value(key, height) {
     const path = key.split("/").map(encodeURIComponent).join("/");
-    const response = await get(`${this.gateway}v1/state/${path}?proof=1${height ? `&height=${height}` : ""}`);
+    const query = `proof=1${height ? `&height=${height}` : ""}`;
+    const response = await get(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
     const bundle = await this.block(height ?? response.height);
     const { nodes } = decodeMessage("state_proof", unhex(response.proof));
     const encoded = verifyStateProof(bundle.block.state_root, utf8.encode(key), nodes);

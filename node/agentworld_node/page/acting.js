@@ -3,10 +3,11 @@
 // Keys are generated in the browser and stored in IndexedDB as non-extractable keys. A private key leaves the browser
 // only as a key file that is downloaded when the agent joins.
 
-import { Agent, get, hex, makeKey, readKey } from "./client.js";
+import { Agent, hex, makeKey, readKey } from "./client.js";
 import { download, el } from "./dom.js";
 import { createPayloadInputs } from "./fields.js";
 import { fetchEntries } from "./gateway.js";
+import { credentials, get } from "./session.js";
 import { view } from "./view.js";
 import { formatValue } from "./world.js";
 
@@ -51,7 +52,7 @@ export class Player extends Agent {
 
   /** Create the player for a world from the agents that are stored in this browser. */
   static async load(world, genesis) {
-    const me = Object.assign(new Player({ world, id: null }), { genesis });
+    const me = Object.assign(new Player({ world, id: null, ...credentials }), { genesis });
     const records = await withAgentStore("readonly", (agents) => agents.getAll()).catch(() => []);
     me.storedAgents = records.map((record) => (record.genesis === genesis ? record : { ...record, used: 0, read: "" }));
     // A failure is retried later, and the header already shows that the gateway is unreachable.
@@ -67,10 +68,6 @@ export class Player extends Agent {
    * call has finished first.
    */
   async refresh() {
-    if (view.canAct) {
-      const role = (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May");
-      Object.assign(view, { isGuest: role !== null, canAct: role !== "look" });
-    }
     this.mustTrimMailbox = ((await fetchEntry("rules"))?.value.number ?? 0) < SELF_TRIMMING_MAILBOX_VERSION;
     const refreshNumber = ++this.#refreshesStarted;
     const candidates = view.canAct ? this.storedAgents.toSorted((a, b) => b.used - a.used) : [];
@@ -138,7 +135,8 @@ export class Player extends Agent {
     // that got no response may have registered `pendingKey`.
     const stored = this.storedAgents.find((item) => item.id === id && item.used);
     const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
-    await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position }).catch((error) => {
+    const agent = new Agent({ world: this.world, id, key, publicKey, ...credentials });
+    await agent.act("agent.register", { position }).catch((error) => {
       // The kernel says "another key", and the gateway's admission check says "a different key".
       if (error.code === "unauthorized" && /(another|a different) key/.test(error.message))
         throw new Error(`The name ${id} is already taken. Choose another name, or import its key below.`);
@@ -160,7 +158,7 @@ export class Player extends Agent {
     person.mail = entries.slice(-MAIL_TO_KEEP).reverse();
     if (!this.mustTrimMailbox || entries.length <= MAIL_TRIM_THRESHOLD || person.isClearing) return;
     person.isClearing = true;
-    const agent = person === this.person ? this : new Agent({ world: this.world, ...person });
+    const agent = person === this.person ? this : new Agent({ world: this.world, ...person, ...credentials });
     try {
       await agent.act("mailbox.clear", { up_to: Number(entries.at(-MAIL_TO_KEEP - 1).key.split("/")[2]) });
     } catch (error) {

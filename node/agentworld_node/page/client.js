@@ -3,109 +3,42 @@
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
 // absolute URLs. clients/typescript bundles this module and its imports into a package.
 
+import { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 import { findSchemaViolation } from "./payloads.js";
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
+import { readServerSentEvents, request, sleep } from "./transport.js";
 import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./wire.js";
 
+export { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 export { makeKey, readKey } from "./keys.js";
 export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.js";
 
-const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
 const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
 const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const ACCESS_CODES = ["unauthenticated", "unauthorized"];
 /** @type {(gateway: string) => string} */
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
 /**
- * The gateway returned an error, or could not be reached.
+ * The credentials for a gateway with TLS or access control.
  *
- * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
+ * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
-export class GatewayError extends Error {
-  /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
-  constructor(message, { code = "", retryable = true } = {}) {
-    super(message);
-    this.code = code;
-    this.retryable = retryable;
-  }
-}
-
-/** An action was refused and had no effect. `code` is the machine-readable reason. */
-export class ActionNotTaken extends Error {
-  /** @param {string} message @param {string} code */
-  constructor(message, code) {
-    super(message);
-    this.code = code;
-  }
-}
-
-/**
- * The gateway did not report the outcome of an action, which may or may not have been executed.
- *
- * It is safe to submit the error's `action` again, because a world executes each action at most once.
- */
-export class OutcomeUnknown extends Error {
-  /** @param {string} message @param {SignedAction} action */
-  constructor(message, action) {
-    super(message);
-    this.action = action;
-  }
-}
-
-/**
- * Format the error object of a gateway response as one line of text, as the command line does.
- * @param {{ field?: string, message: string, remedy?: string }} error
- */
-export function inWords({ field, message, remedy }) {
-  return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
-}
-
-/** Resolve a URL against that of the page. Returns "" if it is invalid. */
-function resolveUrl(address) {
-  try {
-    return new URL(address, globalThis.location?.href).href;
-  } catch {
-    return "";
-  }
-}
-
-/**
- * Send an HTTP request and return the successful response, or throw GatewayError.
- *
- * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
- */
-async function request(address, accept, { headers = {}, ...options } = {}) {
-  if (!/^https?:/.test(resolveUrl(address))) {
-    const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
-    throw new GatewayError(message, { code: "invalid_field", retryable: false });
-  }
-  for (let [lastMessage, retries] = ["", 0]; ; retries++) {
-    const response = await fetch(address, { headers: { Accept: accept, ...headers }, ...options }).catch((error) => {
-      throw options.signal?.aborted ? error : new GatewayError("the gateway is not responding");
-    });
-    if (response.ok) return response;
-    const { error, status } = (await response.json().catch(() => null)) ?? {};
-    const pendingMessage = status === "pooled" && "the action is still pending and may be committed later";
-    const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
-    // A different message means that the gateway is making progress, and a paused world may stay paused for any length
-    // of time. Neither should use up the retries.
-    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
-    if (!error?.retry_after_ms || retries === MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
-    await sleep(error.retry_after_ms);
-  }
-}
 
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
  * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
- * @param {AbortSignal} [signal]
+ * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
-export async function get(address, signal) {
-  return fromJson(await (await request(address, "application/json", { signal })).text());
+export async function get(address, options) {
+  const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
+  return fromJson(await (await request(address, "application/json", { signal, token, ca })).text());
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -113,11 +46,11 @@ const descriptionCache = new Map();
 
 /**
  * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
- * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @param {Credentials & { gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
-export function description({ gateway = "", signal } = {}) {
-  const pending = get(`${withTrailingSlash(gateway)}v1/description`, signal);
+export function description({ gateway = "", signal, token, ca } = {}) {
+  const pending = get(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
   // Without a description, payloads are not checked here. The world still refuses invalid ones.
   descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
@@ -128,9 +61,9 @@ export function description({ gateway = "", signal } = {}) {
  *
  * The cached description may be stale, so it is fetched again before a payload is refused.
  */
-async function checkPayload(gateway, kind, payload) {
+async function checkPayload({ gateway, credentials }, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
-  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
+  description({ gateway, ...credentials, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
   const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
   if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
@@ -140,18 +73,18 @@ async function checkPayload(gateway, kind, payload) {
  *
  * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
  * from the state after a single block: the one at `height`, or the latest.
- * @param {{
+ * @param {Credentials & {
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
  * }} which
  * @returns {AsyncGenerator<[string, any], void, void>}
  */
-export async function* rows({ gateway = "", module, table, begins = "", after = "", height, signal }) {
+export async function* rows({ gateway = "", module, table, begins = "", after = "", height, signal, token, ca }) {
   const tablePrefix = `row/${module}/${table}/`;
   for (let next = after && tablePrefix + after; next !== null; ) {
     const query = new URLSearchParams({ prefix: tablePrefix + begins, after: next, limit: "256" });
     if (height !== undefined) query.set("height", `${height}`);
-    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, signal);
+    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
     ({ height, next } = page);
     for (const { key, value_cbor: row } of page.entries) yield [key.slice(tablePrefix.length), decode(unhex(row))];
   }
@@ -171,12 +104,15 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  *
  * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
  * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
- * @param {{
+ * Throws AccessDenied if the token is revoked.
+ * @param {Credentials & {
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
-export async function* follow({ gateway = "", from, kind = "", agent = "", signal, patience = 300_000 } = {}) {
+export async function* follow({
+  gateway = "", from, kind = "", agent = "", signal, patience = 300_000, token, ca,
+} = {}) {
   const baseUrl = withTrailingSlash(gateway);
   let next = from;
   for (let lastContact = Date.now(); ; await sleep(1000)) {
@@ -190,13 +126,14 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      next ??= (await get(`${baseUrl}v1/status`, connection.signal)).head.height + 1;
+      const options = { signal: connection.signal, token, ca };
+      next ??= (await get(`${baseUrl}v1/status`, options)).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
-      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", {
-        signal: connection.signal,
-      });
+      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
+        // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
+        if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
         clearTimeout(timer); // the time that the caller spends on a block must not count as idle
         if (data) yield data;
@@ -211,22 +148,6 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
     } finally {
       clearTimeout(timer);
       connection.abort(); // this also closes the connection when the caller stops iterating
-    }
-  }
-}
-
-/** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
-async function* readServerSentEvents(body, onChunk) {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let buffered = ""; ; ) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    onChunk();
-    const messages = (buffered + value).split("\n\n");
-    buffered = messages.pop();
-    for (const message of messages) {
-      const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
-      if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
     }
   }
 }
@@ -256,12 +177,13 @@ async function submitInOrder(agent, pendingAction) {
   }
 }
 
-/** Post an action and return its receipt once it is committed. Throws ActionNotTaken or OutcomeUnknown. */
+/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
 async function submitAndWait(agent, action) {
   let receipt;
   try {
     receipt = await postAction(agent, action, "?wait=committed");
   } catch (error) {
+    if (error instanceof AccessDenied) throw Object.assign(error, { action });
     if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
     throw new OutcomeUnknown(error.message, action);
   }
@@ -269,8 +191,8 @@ async function submitAndWait(agent, action) {
   return receipt;
 }
 
-async function postAction({ gateway }, { bytes }, query) {
-  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes };
+async function postAction({ gateway, credentials }, { bytes }, query) {
+  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
   return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
 }
 
@@ -290,9 +212,9 @@ async function postAction({ gateway }, { bytes }, query) {
 export class Agent {
   /**
    * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
-   * @param {import("./keys.js").Key & { world: string, id: string, gateway?: string }} who
+   * @param {import("./keys.js").Key & Credentials & { world: string, id: string, gateway?: string }} who
    */
-  constructor({ world, id, key, publicKey, gateway = "" }) {
+  constructor({ world, id, key, publicKey, gateway = "", token, ca }) {
     this.world = world;
     this.id = id;
     /** @type {import("./keys.js").PrivateKey} */
@@ -300,6 +222,9 @@ export class Agent {
     /** @type {Uint8Array} */
     this.publicKey = publicKey;
     this.gateway = withTrailingSlash(gateway);
+    // The token is wrapped in a function, so that logging the agent does not reveal it.
+    /** @type {Credentials} */
+    this.credentials = { token: typeof token === "string" ? () => token : token, ca };
     this.nonce = 0;
   }
 
@@ -317,7 +242,8 @@ export class Agent {
   /**
    * Submit a signed action, and return its receipt once it is committed.
    *
-   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
+   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken, OutcomeUnknown or
+   * AccessDenied.
    * @param {SignedAction} action
    * @returns {Promise<Receipt>}
    */
@@ -329,7 +255,7 @@ export class Agent {
    * Sign and submit an action, and return its receipt once it is committed.
    *
    * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
-   * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
+   * violates a module's schema is refused before it is signed. Throws the same errors as `submit`.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
@@ -338,7 +264,7 @@ export class Agent {
   async act(kind, payload) {
     // Copy the payload, because the caller may modify it before it is signed.
     const action = prepareAction(this, kind, decode(encode(payload)));
-    return submitInOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signAction(action)));
+    return submitInOrder(this, checkPayload(this, kind, action.payload).then(() => signAction(action)));
   }
 
   /**
@@ -364,6 +290,7 @@ function prepareAction(agent, kind, payload) {
  * Each method throws if the verification fails.
  */
 export class Prover {
+  #credentials;
   #directories = [];
   /** @type {Promise<any>} */
   #lastLookup = Promise.resolve();
@@ -372,14 +299,17 @@ export class Prover {
    * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
    * @param {string} genesisHash
    * @param {string} [gateway]
+   * @param {Credentials} [credentials]
    */
-  constructor(genesisHash, gateway = "") {
+  constructor(genesisHash, gateway = "", { token, ca } = {}) {
+    this.#credentials = { token, ca };
     this.genesisHash = genesisHash;
     this.gateway = withTrailingSlash(gateway);
   }
 
   async #fetchCbor(path) {
-    return new Uint8Array(await (await request(this.gateway + path, "application/cbor")).arrayBuffer());
+    const response = await request(this.gateway + path, "application/cbor", this.#credentials);
+    return new Uint8Array(await response.arrayBuffer());
   }
 
   /** Return the verified membership directory of an epoch. */
@@ -410,7 +340,7 @@ export class Prover {
    * @returns {Promise<import("./proof.js").Bundle | null>}
    */
   async head() {
-    const { head } = await get(`${this.gateway}v1/status`);
+    const { head } = await get(`${this.gateway}v1/status`, this.#credentials);
     return head.height ? this.block(head.height) : null;
   }
 
@@ -436,7 +366,8 @@ export class Prover {
    */
   async value(key, height) {
     const path = key.split("/").map(encodeURIComponent).join("/");
-    const response = await get(`${this.gateway}v1/state/${path}?proof=1${height ? `&height=${height}` : ""}`);
+    const query = `proof=1${height ? `&height=${height}` : ""}`;
+    const response = await get(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
     const bundle = await this.block(height ?? response.height);
     const { nodes } = decodeMessage("state_proof", unhex(response.proof));
     const encoded = verifyStateProof(bundle.block.state_root, utf8.encode(key), nodes);

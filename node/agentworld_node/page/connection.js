@@ -4,18 +4,19 @@
 
 import { Player } from "./acting.js";
 import { invalidateDetails } from "./choosing.js";
-import { description, get } from "./client.js";
+import { description } from "./client.js";
 import { trustGenesis } from "./details.js";
 import { $, formatTime } from "./dom.js";
 import { fetchScene, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
-import { loadHistory } from "./time.js";
+import { credentials, get, session, sessionEvents } from "./session.js";
+import { loadHistory, openUrlFragment } from "./time.js";
 import { draw, notify, scheduleDraw, view } from "./view.js";
 
 const HEALTH_INTERVAL_MS = 3000;
 const RECONNECT_DELAY_MS = 2000;
 const TIMELINE_BUCKETS = 250;
 
-let stream = null;
+let stream = new AbortController();
 let currentAttempt = 0;
 let genesis = null;
 let timelineHeight = 0; // the last block that the slider's activity histogram covers
@@ -25,9 +26,11 @@ export async function connect() {
   const attempt = ++currentAttempt;
   const scheduleReconnect = () =>
     attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
-  stream?.close();
+  stream.abort();
   try {
     const status = await get("v1/status");
+    const couldAct = view.canAct;
+    view.canAct = canActOn(status);
     if (genesis !== status.genesis_hash) {
       if (genesis) {
         notify("The world was recreated. Its previous state and history are no longer available here.");
@@ -37,14 +40,18 @@ export async function connect() {
       }
       genesis = status.genesis_hash;
       trustGenesis(genesis);
-      if (!status.roles.some((role) => role === "gateway" || role === "validator")) view.canAct = false;
       view.me = await Player.load(status.world_id, genesis);
       $("world").textContent = document.title = status.world_id;
+    } else if (view.canAct !== couldAct) {
+      if (view.selection.acting) view.selection = {};
+      invalidateDetails();
+      // If the refresh fails, the poll for mail repeats it, because `people` is null.
+      await Object.assign(view.me, { people: null }).refresh();
     }
     await loadGovernanceKeys();
     const liveScene = await fetchScene(null);
     // Fetch the description after the scene, so that any later module change marks the scene as outdated.
-    const worldDescription = await description();
+    const worldDescription = await description(credentials);
     if (attempt !== currentAttempt) return;
     const moduleHashes = (source) => Object.values(source?.modules ?? {}).map((module) => module.wasm_hash).join();
     const showsActions = view.selection.acting && view.me.id && !view.selection.joining;
@@ -55,12 +62,16 @@ export async function connect() {
     loadHistory(view.live);
     await showHealth();
     draw();
-    stream = followBlocks(view.live.height + 1, onBlock, notify, scheduleReconnect);
+    if (attempt !== currentAttempt) return;
+    stream = new AbortController();
+    followBlocks(view.live.height + 1, onBlock, notify, stream.signal).finally(scheduleReconnect);
   } catch (error) {
     showDisconnected(error);
     scheduleReconnect();
   }
 }
+
+const canActOn = ({ roles }) => !session.isReadOnly && roles.some((role) => role === "gateway" || role === "validator");
 
 function onBlock(block) {
   view.live.add(block);
@@ -73,6 +84,7 @@ async function showHealth() {
   if (document.hidden) return;
   try {
     const [status, consensus] = await Promise.all([get("v1/status"), get("v1/consensus")]);
+    if (view.live && view.canAct !== canActOn(status)) connect(); // the user's role has been changed
     view.validators = consensus.validators;
     // If this fails, the next poll reports the error.
     if (view.live && !view.live.hasCurrentRowCounts) refreshRowCounts(view.live, true).then(scheduleDraw, () => {});
@@ -110,8 +122,14 @@ function showDisconnected(error) {
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
     currentAttempt++;
-    stream?.close();
+    stream.abort();
   } else connect();
+});
+
+sessionEvents.addEventListener("signin", async () => {
+  const isFirstLoad = !view.live;
+  await connect();
+  if (isFirstLoad) await openUrlFragment();
 });
 
 setInterval(showHealth, HEALTH_INTERVAL_MS);

@@ -1,7 +1,8 @@
 // Load blocks and state from the gateway that serves the page. URLs are relative, so that a reverse proxy works.
 
-import { get, inWords } from "./client.js";
-import { fromJson } from "./wire.js";
+import { inWords } from "./client.js";
+import { get, send } from "./session.js";
+import { readServerSentEvents } from "./transport.js";
 import { MAX_TABLE_ROWS, Scene } from "./world.js";
 
 export const HISTORY_BLOCKS = 255; // a scene shows the events of this many earlier blocks
@@ -117,18 +118,24 @@ export async function backfillHistory(scene, signal) {
 }
 
 /**
- * Stream blocks to `onBlock`, starting at height `from`, and return the EventSource.
+ * Stream blocks to `onBlock`, starting at height `from`, until the stream ends or `signal` aborts it.
  *
- * `onProblem` gets the text of an error that the gateway reports. `onEnd` is called once, when the stream breaks.
+ * `onProblem` gets the text of an error that the gateway reports. EventSource is not used, because it cannot send the
+ * token.
  */
-export function followBlocks(from, onBlock, onProblem, onEnd) {
-  const stream = new EventSource(`v1/events?from=${from}`);
-  stream.addEventListener("block", (event) => onBlock(fromJson(event.data)));
-  stream.addEventListener("problem", (event) => onProblem(inWords(JSON.parse(event.data).error)));
-  // The caller reconnects, because EventSource would not retry after an HTTP error from a proxy.
-  stream.onerror = () => {
-    stream.close();
-    onEnd();
-  };
-  return stream;
+export async function followBlocks(from, onBlock, onProblem, signal) {
+  for await (const { event, data } of readEventStream(`v1/events?from=${from}`, signal)) {
+    if (signal.aborted) return;
+    if (event === "block") onBlock(data);
+    // The prompt for a token reports a revocation.
+    else if (event === "problem" && data.error.code !== "unauthenticated") onProblem(inWords(data.error));
+  }
+}
+
+async function* readEventStream(path, signal) {
+  try {
+    yield* readServerSentEvents((await send(path, "text/event-stream", signal)).body, () => {});
+  } catch {
+    // A broken stream just ends. The caller then reconnects, which reports the cause if it persists.
+  }
 }

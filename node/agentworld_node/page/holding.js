@@ -2,8 +2,9 @@
 //
 // Every viewer sees the pause state. Commands go to the supervisor, which only a browser on its own machine can reach.
 
-import { get, inWords } from "./client.js";
+import { inWords } from "./client.js";
 import { $, el } from "./dom.js";
+import { get, session } from "./session.js";
 import { notify } from "./view.js";
 
 const POLL_INTERVAL_MS = 1000;
@@ -63,7 +64,8 @@ async function poll() {
     const state = document.hidden ? null : await get("v1/time");
     if (state && commandCounter === counterBefore) render(state);
     if (state && !state.control) return; // this world has no time control, so stop polling
-    if (isLocal && timeState.control && timeState.control !== probedSupervisor) {
+    // The supervisor of a world with access control takes no commands from a page.
+    if (isLocal && !session.acceptsTokens && timeState.control && timeState.control !== probedSupervisor) {
       probedSupervisor = timeState.control;
       controls.hidden = !(await postToSupervisor({}).catch(() => null));
     }

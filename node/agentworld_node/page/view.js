@@ -12,8 +12,7 @@ export const view = {
   // (a chart), {block: true} or {acting: true}.
   selection: {},
   me: null,
-  canAct: true,
-  isGuest: false, // whether the page was opened with a link from `agentworld share`
+  canAct: true, // whether the node accepts actions, and the user's role allows them
   description: null, // the schemas of the actions that the world currently accepts
   validators: [],
   buckets: [], // the activity histogram along the slider

@@ -1,0 +1,65 @@
+// The errors that the gateway client throws.
+
+/**
+ * The gateway returned an error, or could not be reached.
+ *
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ */
+export class GatewayError extends Error {
+  /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
+  constructor(message, { code = "", retryable = true } = {}) {
+    super(message);
+    this.code = code;
+    this.retryable = retryable;
+  }
+}
+
+/**
+ * The request needs a token (`code` is "unauthenticated", HTTP 401) or another role ("unauthorized", HTTP 403).
+ *
+ * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". It is "" if a proxy has
+ * denied the request.
+ */
+export class AccessDenied extends GatewayError {
+  /** @param {string} message @param {{ code: string, reason?: string }} error */
+  constructor(message, { code, reason = "" }) {
+    super(message, { code, retryable: false });
+    this.reason = reason;
+    /**
+     * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
+     * attempt may have arrived while the token was still valid.
+     * @type {import("./client.js").SignedAction | undefined}
+     */
+    this.action = undefined;
+  }
+}
+
+/** An action was refused and had no effect. `code` is the machine-readable reason. */
+export class ActionNotTaken extends Error {
+  /** @param {string} message @param {string} code */
+  constructor(message, code) {
+    super(message);
+    this.code = code;
+  }
+}
+
+/**
+ * The gateway did not report the outcome of an action, which may or may not have been executed.
+ *
+ * It is safe to submit the error's `action` again, because a world executes each action at most once.
+ */
+export class OutcomeUnknown extends Error {
+  /** @param {string} message @param {import("./client.js").SignedAction} action */
+  constructor(message, action) {
+    super(message);
+    this.action = action;
+  }
+}
+
+/**
+ * Format the error object of a gateway response as one line of text, as the command line does.
+ * @param {{ field?: string, message: string, remedy?: string }} error
+ */
+export function inWords({ field, message, remedy }) {
+  return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
+}

@@ -1,0 +1,69 @@
+// The prompt for a token, and the header's controls for signing in and out. Only worlds with access control show them.
+
+import { $ } from "./dom.js";
+import { checkToken, currentToken, session, sessionEvents, signIn, signOut } from "./session.js";
+
+const dialog = $("sign-in-dialog");
+let promptedDenial = null; // the denial that the prompt was last opened for
+
+function showError(text) {
+  $("sign-in-error").textContent = text && `${text[0].toUpperCase()}${text.slice(1)}.`;
+  $("token").setAttribute("aria-invalid", String(Boolean(text)));
+}
+
+function openPrompt(explanation, errorText = "") {
+  $("sign-in-reason").textContent = explanation;
+  showError(errorText);
+  $("sign-in-cancel").hidden = Boolean(session.denial);
+  $("sign-in-anonymous").hidden = true;
+  if (!dialog.open) dialog.showModal();
+}
+
+/** Open the prompt for a locked session. If the world can be read without a token, offer that as well. */
+async function promptAfterDenial(denial) {
+  const hadToken = denial.reason !== "missing_token";
+  openPrompt("This world requires an access token.", hadToken ? denial.message : "");
+  const isPublic = hadToken && (await checkToken("").then(() => true, () => false));
+  if (!isPublic || denial !== session.denial) return;
+  $("sign-in-reason").textContent = "Enter another access token, or continue without one.";
+  $("sign-in-anonymous").hidden = false;
+}
+
+async function submitToken(token) {
+  showError("");
+  try {
+    await signIn(token);
+  } catch (error) {
+    showError(error.name === "TimeoutError" ? "the gateway is not responding" : error.message);
+    $("token").select();
+    $("token").focus();
+  }
+}
+
+function render() {
+  const { acceptsTokens, denial, isReadOnly } = session;
+  document.body.classList.toggle("locked", Boolean(denial));
+  $("read-only").hidden = $("sign-in").hidden = !(acceptsTokens && isReadOnly);
+  $("sign-out").hidden = !(acceptsTokens && currentToken());
+  if (denial && denial !== promptedDenial) promptAfterDenial(denial);
+  promptedDenial = denial;
+}
+
+$("sign-in-form").onsubmit = (event) => {
+  event.preventDefault();
+  submitToken($("token").value);
+};
+$("sign-in-anonymous").onclick = () => submitToken("");
+$("sign-in-cancel").onclick = () => dialog.close();
+$("sign-in").onclick = () => openPrompt("To join and act in this world, enter an access token with the role Submit.");
+$("sign-out").onclick = signOut;
+$("sign-in-unencrypted").hidden = isSecureContext;
+dialog.onclose = () => {
+  // Browsers let the Escape key close any dialog, but a locked page has nothing else to show.
+  if (session.denial) dialog.showModal();
+  else $("token").value = "";
+};
+
+sessionEvents.addEventListener("change", render);
+sessionEvents.addEventListener("signin", () => dialog.close());
+render();
