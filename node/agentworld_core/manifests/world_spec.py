@@ -229,8 +229,8 @@ class MempoolSpec:
     max_actions: Annotated[int, integer(1, 1_000_000)] = 10_000
     #: Maximum number of pending actions from one actor on a node. Must not exceed maxActions.
     max_per_actor: Annotated[int, integer(1, 4096)] = 256
-    #: Maximum number of pending actions from one client address or peer. Defaults to half of maxActions, and 0 disables
-    #: the limit. The last 1/16 is reserved for senders with few pending actions.
+    #: Maximum number of pending actions from one token, anonymous address or peer. Defaults to half of maxActions, and
+    #: 0 disables the limit. The last 1/16 is reserved for senders with few pending actions.
     max_per_source: Annotated[int | None, integer(0, 1_000_000)] = None
     #: Time after which a node discards an action that is still pending. 0s disables the expiry.
     expiry_ms: Annotated[int, duration("0s", "24h")] = 600_000
@@ -536,7 +536,7 @@ class ObserverServiceSpec(ServiceSpec):
 
 @dataclass(frozen=True, kw_only=True)
 class RateLimitSpec:
-    """The rate at which one client address may submit actions. A ``burst`` of 0 means one second's worth."""
+    """The rate at which one client may submit actions. A ``burst`` of 0 means one second's worth."""
 
     #: Sustained number of actions per second that a client may submit.
     requests_per_second: Annotated[int, integer(1, MAX_RATE)]
@@ -579,8 +579,8 @@ _host_name = matching(
 class GatewaySpec(FollowerSpec):
     """The settings of the gateways, the non-voting nodes that serve the HTTP API and accept actions from clients."""
 
-    #: Limit on the rate at which one client address may submit actions to one node. Each action in a request counts,
-    #: but reads and actions signed by governance keys do not. If omitted, there is no limit.
+    #: Limit on the rate at which one token, or one address without a token, may submit actions to one node. Each
+    #: action in a request counts, but reads and actions signed by governance keys do not. The default is no limit.
     rate_limit: RateLimitSpec | None = None
     #: Number of actions per second that a node accepts from one agent, across all addresses. It is also the burst size.
     #: Only actions with a valid signature of the agent count. If omitted, there is no limit.

@@ -18,7 +18,7 @@ from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import Connection
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
-# OpenSSL's memory buffers never shrink, so they get data in small slices. Whole records would add 40 KiB to a connection.
+# OpenSSL's memory buffers never shrink, so they get data in slices. Whole records would add 30 KiB to a connection.
 _SLICE_BYTES = 4 * 1024
 _MAX_RECORD_BYTES = 16 * 1024
 _HANDSHAKE_RECORD = b"\x16"

@@ -1689,8 +1689,9 @@ spec:
                     maximum: 4096
                     default: 256
                   maxPerSource:
-                    description: Maximum number of pending actions from one client address or peer. Defaults to half of maxActions,
-                      and 0 disables the limit. The last 1/16 is reserved for senders with few pending actions.
+                    description: Maximum number of pending actions from one token, anonymous address or peer. Defaults to
+                      half of maxActions, and 0 disables the limit. The last 1/16 is reserved for senders with few pending
+                      actions.
                     type: integer
                     format: int32
                     minimum: 0
@@ -3394,9 +3395,9 @@ spec:
                         message: 'a peer must select either addresses or pods: set either ipBlock, or at least one of namespaceSelector
                           and podSelector'
                   rateLimit:
-                    description: Limit on the rate at which one client address may submit actions to one node. Each action
-                      in a request counts, but reads and actions signed by governance keys do not. If omitted, there is no
-                      limit.
+                    description: Limit on the rate at which one token, or one address without a token, may submit actions
+                      to one node. Each action in a request counts, but reads and actions signed by governance keys do not.
+                      The default is no limit.
                     type: object
                     required: [requestsPerSecond]
                     properties:
