@@ -136,6 +136,9 @@ rbac:
   # -- Add permissions for the custom resources to the built-in roles: `view` can read them, `edit` can also manage
   # Worlds and Validators, and only `admin` can change MembershipKeys and WorldModules.
   aggregate: true
+  # -- Let the operator manage Ingresses and HTTPRoutes, for `spec.gateway.ingress` and `spec.gateway.httpRoute`. Anyone
+  # who can edit a World can then publish it under any host name.
+  routes: true
 
 # -- The NetworkPolicy of the operator, and settings for the policies that the operator creates for each World. They
 # take effect only if the cluster's network plugin enforces NetworkPolicies.
@@ -155,7 +158,7 @@ networkPolicy:
   # -- Ports of the object stores from which the operator restores Worlds (`spec.restore`), and of any proxy that you
   # set for them in `operator.extraEnv`. For a Service, list the target port. See docs/operations/backup-and-restore.md.
   objectStorePorts: [80, 443, 9000]
-  # -- Sources other than the operator that may scrape the validators' metrics, as NetworkPolicyPeers. Add Prometheus
+  # -- Sources other than the operator that may scrape the metrics of all nodes, as NetworkPolicyPeers. Add Prometheus
   # here if you enable `metrics.podMonitor`.
   nodeMetricsFrom: []
 
@@ -174,7 +177,8 @@ metrics:
     labels: {}
   podMonitor:
     # -- Create a PodMonitor for the nodes of all worlds. Requires the Prometheus Operator. Prometheus can reach the
-    # validators only if you also add it to `networkPolicy.nodeMetricsFrom`.
+    # validators, and the nodes of a World with TLS, tokens or closed peers, only if you also add it to
+    # `networkPolicy.nodeMetricsFrom`.
     enabled: false
     # -- Interval at which Prometheus scrapes the nodes.
     interval: 30s

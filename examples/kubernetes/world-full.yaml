@@ -1,4 +1,6 @@
-# A World with custom resource limits, timings and scheduling, three governance keys, and one manually created Validator.
+# A World for production, with TLS, tokens, a closed peer network and an Ingress. It also has custom resource limits,
+# timings and scheduling, three governance keys, and one manually created Validator.
+# Create its certificate first, unless cert-manager does: kubectl create secret tls borealis-tls --cert=tls.crt --key=tls.key
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata:
@@ -48,7 +50,23 @@ spec:
     replicas: 2
     service:
       type: ClusterIP
-      port: 80
+      port: 443
+    # The certificate must be valid for the Ingress's host, and for borealis-gateway if agents run in the cluster.
+    tls:
+      secretRef: {name: borealis-tls}
+    # The operator generates the Secrets borealis-token-agents and borealis-token-auditors.
+    access:
+      anonymous: None
+      tokens:
+        - {name: agents, role: Submit}
+        - {name: auditors, role: Read}
+    ingress:
+      className: nginx
+      host: borealis.example.com
+    # Admit the Ingress controller, and the pods of this namespace.
+    networkPolicyPeers:
+      - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress-nginx}}
+      - podSelector: {}
     rateLimit:
       requestsPerSecond: 500
       burst: 1000
@@ -57,6 +75,10 @@ spec:
     replicas: 1
     service:
       type: NodePort
+  # Add the peer id of each external observer to allowedPeers.
+  network:
+    peers: Members
+    allowedPeers: []
   # Two of the three governance keys must sign every membership change and every key revocation.
   governance:
     keys: [borealis-governance-a, borealis-governance-b, borealis-governance-c]

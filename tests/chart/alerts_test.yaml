@@ -119,6 +119,40 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="PruningSuspended", agentworld_dev_world="x"}', value: 1}]
 
+  - name: an invalid certificate raises one alert for its world, until it is repaired
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_tls_certificate_valid{namespace="a",agentworld_dev_world="x",pod="x-0"}', values: 0x20 1x20}
+      - {series: 'agentworld_tls_certificate_valid{namespace="a",agentworld_dev_world="x",pod="x-1"}', values: 0x20 1x20}
+      - {series: 'agentworld_tls_certificate_valid{namespace="a",agentworld_dev_world="y",pod="y-0"}', values: 1x40}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 3m, exp_samples: []}
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="CertificateInvalid", agentworld_dev_world="x"}', value: 1}]
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
+
+  - name: a certificate that is due for renewal raises an alert, but a fresh short-lived one does not
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_tls_certificate_expiring{namespace="a",agentworld_dev_world="x",pod="x-0"}', values: 1x30 0x20}
+      - {series: 'agentworld_tls_certificate_expiry_timestamp_seconds{namespace="a",agentworld_dev_world="x",pod="x-0"}', values: 87600x30 9000000x20}
+      - {series: 'agentworld_tls_certificate_expiring{namespace="a",agentworld_dev_world="y",pod="y-0"}', values: 0x50}
+      - {series: 'agentworld_tls_certificate_expiry_timestamp_seconds{namespace="a",agentworld_dev_world="y",pod="y-0"}', values: 86400x50}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: []}
+    alert_rule_test:
+      - alertname: CertificateExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, agentworld_dev_world: x}
+            exp_annotations:
+              summary: The TLS certificate of World a/x expires in 1d 0h 0m 0s.
+              description: >-
+                Renew the certificate in the Secret of spec.gateway.tls. If cert-manager issues it, run
+                `kubectl describe certificates -n a` to see why it has not been renewed.
+
   - name: an operator that disappears raises an alert
     interval: 1m
     input_series:

@@ -116,6 +116,7 @@ def test_operator_network_policy_restricts_ingress_and_egress(render: Render) ->
     assert worlds["to"][0]["podSelector"] == {
         "matchExpressions": [{"key": "agentworld.dev/world", "operator": "Exists"}]
     }
+    assert "ports" not in worlds, "the operator needs both the HTTP port and the internal port"
 
 
 def every_rule(render: Render, values: str) -> list[tuple[str, dict[str, Any]]]:
@@ -156,6 +157,8 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("apps", "deployments", "get list watch create patch delete"),
         ("policy", "poddisruptionbudgets", "get list watch create patch delete"),
         ("networking.k8s.io", "networkpolicies", "get list watch create patch delete"),
+        ("networking.k8s.io", "ingresses", "get list create patch delete"),
+        ("gateway.networking.k8s.io", "httproutes", "get list create patch delete"),
         ("rbac.authorization.k8s.io", "roles", "get list watch create patch delete"),
         ("coordination.k8s.io", "leases", "get list watch create update patch delete"),
     ],
@@ -204,6 +207,11 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
         assert "patch" in verbs(granted["admin"], "agentworld.dev", plural)
     written = {verb for rules in granted.values() for rule in rules for verb in rule["verbs"] if "/status" in str(rule)}
     assert written == {"get", "list", "watch"}
+
+
+def test_permissions_for_routes_can_be_withheld(render: Render) -> None:
+    rules = only(render("", "rbac.routes=false"), "ClusterRole", NAME)["rules"]
+    assert not {"ingresses", "httproutes"} & {resource for rule in rules for resource in rule["resources"]}
 
 
 def test_rbac_objects_can_be_disabled(render: Render) -> None:

@@ -15,11 +15,13 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
-from agentworld_core.planning.topology import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL, plan_world
 from agentworld_node import metrics
 from agentworld_operator import monitoring
+from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, NAME, Helm, Render, of_kind, only, read
+from tests.unit.core.manifests.samples import world
 
 ALERTS = CHART / "files" / "alerts.yaml"
 DASHBOARD = CHART / "files" / "dashboard.json"
@@ -65,6 +67,34 @@ def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> 
     assert places("watchNamespaces={agents,staging}") == {"matchNames": ["agents", "staging"]}
     spec = only(render("metrics"), "PodMonitor")["spec"]
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
+
+
+@pytest.mark.parametrize(
+    ("spec", "expected"),
+    [({}, ("http", 8080)), ({"gateway": {"access": {}}}, ("https", 8081))],
+    ids=["unprotected", "protected"],
+)
+def test_pod_monitor_scrapes_each_pod_once(render: Render, spec: dict[str, Any], expected: tuple[str, int]) -> None:
+    topology, image = plan_world(world("aurora", **spec), [], []), Image(reference="node:1")
+    validator = validator_pod(topology, topology.members[0], image, claim="data")
+    for pod in (validator, follower_deployment(topology, "gateway", image)["spec"]["template"]):
+        ports = {port["name"]: port["containerPort"] for port in pod["spec"]["containers"][0]["ports"]}
+        targets = [
+            (endpoint.get("scheme", "http"), ports[endpoint["port"]])
+            for endpoint in only(render("metrics"), "PodMonitor")["spec"]["podMetricsEndpoints"]
+            if endpoint["port"] in ports and not is_dropped(pod, endpoint.get("relabelings", []))
+        ]
+        assert targets == [expected]
+
+
+def is_dropped(pod: dict[str, Any], relabelings: list[dict[str, Any]]) -> bool:
+    """Return whether one of these Prometheus rules drops a pod because of its labels."""
+    prefix = "__meta_kubernetes_pod_label_"
+    labels = {prefix + re.sub(r"\W", "_", name): value for name, value in pod["metadata"]["labels"].items()}
+    return any(
+        rule["action"] == "drop" and re.fullmatch(rule["regex"], labels.get(rule["sourceLabels"][0], ""))
+        for rule in relabelings
+    )
 
 
 def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) -> None:

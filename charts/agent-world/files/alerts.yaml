@@ -178,6 +178,34 @@ groups:
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Bucket Problem
             field under Storage gives the cause and the remedy.
 
+      - alert: CertificateInvalid
+        expr: min by (namespace, agentworld_dev_world) (agentworld_tls_certificate_valid) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The TLS certificate of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} is missing, unusable
+            or expired.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The condition
+            CertificateValid gives the cause. Repair the Secret of spec.gateway.tls, and the nodes load it without a
+            restart.
+
+      - alert: CertificateExpiring
+        expr: >-
+          min by (namespace, agentworld_dev_world) (
+            (agentworld_tls_certificate_expiry_timestamp_seconds - time()) and agentworld_tls_certificate_expiring == 1
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The TLS certificate of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} expires in
+            {{ $value | humanizeDuration }}.
+          description: >-
+            Renew the certificate in the Secret of spec.gateway.tls. If cert-manager issues it, run
+            `kubectl describe certificates -n {{ $labels.namespace }}` to see why it has not been renewed.
+
       - alert: AlertsUndelivered
         expr: agentworld_dead_letters > 0
         for: 15m

@@ -61,6 +61,18 @@ spec:
       path: /metrics
       interval: {{ .interval }}
       scrapeTimeout: {{ .scrapeTimeout }}
+      relabelings:
+        - action: drop
+          sourceLabels: [__meta_kubernetes_pod_label_agentworld_dev_protected]
+          regex: "true"
+    # Only protected pods have this port. Its certificate is self-signed, and the scrape sends no credentials.
+    - port: internal
+      scheme: https
+      tlsConfig:
+        insecureSkipVerify: true
+      path: /metrics
+      interval: {{ .interval }}
+      scrapeTimeout: {{ .scrapeTimeout }}
 {{- end }}
 {{- end }}
 

@@ -49,7 +49,7 @@ spec:
           protocol: TCP
         {{- end }}
     {{- end }}
-    # The control API of the nodes of all worlds.
+    # The control API of the nodes of all worlds, on their HTTP port or their internal port.
     - to:
         - namespaceSelector: {}
           podSelector:

@@ -21,7 +21,7 @@ import pytest
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.kube import KINDS
 from localcluster.kubernetes_tools import Toolset
-from tests.chart.api_server import ApiServer, running, wait_until
+from tests.chart.api_server import DEFINITIONS, ApiServer, running, wait_until
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
 from tests.chart.toolsets import require
@@ -30,6 +30,7 @@ from tests.integration.kube.conftest import Kubernetes
 RELEASE = "agent-world"  # also the name of its namespace, Deployment and ServiceAccount
 VALIDATORS = [f"aurora-{number}" for number in range(4)]
 KEYS = [*VALIDATORS, "aurora-governance"]
+MERGE_PATCH = "application/merge-patch+json"
 _namespace_numbers = itertools.count()
 
 
@@ -71,6 +72,9 @@ class Namespace:
 
     def world(self) -> Manifest:
         return self.request("GET", "World", "aurora")
+
+    def edit_gateway(self, **fields: Any) -> None:
+        self.request("PATCH", "World", "aurora", {"spec": {"gateway": fields}}, content=MERGE_PATCH)
 
     def condition(self, name: str) -> Manifest:
         conditions = self.world().get("status", {}).get("conditions", [])
@@ -204,3 +208,55 @@ def test_keys_and_volumes_are_not_garbage_collected_with_a_deleted_world(aurora:
         # A garbage collector would delete every object whose owner is gone.
         assert not item["metadata"].get("ownerReferences"), item["metadata"]["name"]
         assert "deletionTimestamp" not in item["metadata"], item["metadata"]["name"]
+
+
+def test_service_policy_and_ingress_follow_the_exposure_fields(aurora: Namespace, operator: Operator) -> None:
+    def gateway(kind: str) -> Manifest:
+        return aurora.objects(kind).get("aurora-gateway", {}).get("spec", {})
+
+    service = {"loadBalancerSourceRanges": ["203.0.113.0/24"], "externalTrafficPolicy": "Local"}
+    peers = [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]
+    aurora.edit_gateway(
+        service={"type": "LoadBalancer", "nodePort": 30_443, **service},
+        networkPolicyPeers=peers,
+        ingress={"host": "world.example.com", "className": "nginx", "tls": {"secretRef": {"name": "public"}}},
+    )
+    operator.wait_until(lambda: bool(gateway("Ingress")), "the Ingress")
+    assert gateway("Ingress")["tls"] == [{"hosts": ["world.example.com"], "secretName": "public"}]
+    assert service.items() <= gateway("Service").items()
+    assert [port["nodePort"] for port in gateway("Service")["ports"]] == [30_443]
+    assert gateway("NetworkPolicy")["ingress"][1]["from"][-2:] == peers
+
+    aurora.edit_gateway(service=None, networkPolicyPeers=None, ingress=None)
+    operator.wait_until(lambda: not gateway("Ingress"), "the deletion of the Ingress")
+    assert gateway("Service")["type"] == "ClusterIP"
+    assert not service.keys() & gateway("Service").keys()
+    assert "from" not in gateway("NetworkPolicy")["ingress"][1]
+
+
+def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespace, operator: Operator) -> None:
+    def problems() -> str:
+        return str(aurora.condition("Degraded").get("message"))
+
+    aurora.edit_gateway(httpRoute={"parentRefs": [{"name": "edge"}], "hostnames": ["world.example.com"]})
+    operator.wait_until(lambda: "Install the Gateway API's CRDs" in problems(), "the report of the missing CRD")
+
+    name, schema = "httproutes.gateway.networking.k8s.io", {"x-kubernetes-preserve-unknown-fields": True}
+    definition = {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}},
+        "spec": {
+            "group": "gateway.networking.k8s.io",
+            "scope": "Namespaced",
+            "names": {"kind": "HTTPRoute", "plural": "httproutes"},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}],
+        },
+    }
+    answer = aurora.api.apply(f"{DEFINITIONS}/{name}", definition)
+    assert answer.code == 201, answer.message
+    operator.wait_until(lambda: "HTTPRoute" not in problems(), "the end of the problem")
+    assert aurora.objects("HTTPRoute")["aurora-gateway"]["spec"]["hostnames"] == ["world.example.com"]
+
+    aurora.edit_gateway(httpRoute=None)
+    operator.wait_until(lambda: not aurora.objects("HTTPRoute"), "the deletion of the HTTPRoute")

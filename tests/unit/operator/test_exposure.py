@@ -1,0 +1,189 @@
+"""The operator exposes a World as its manifest asks, and a failed route affects nothing else."""
+
+from typing import Any
+
+import pytest
+from syrupy.assertion import SnapshotAssertion
+
+from agentworld_core.planning.topology import plan_world
+from agentworld_operator.errors import KubernetesError
+from agentworld_operator.plan import services
+from agentworld_operator.plan.routes import build_routes
+from agentworld_operator.reconcile.world import RETRY_SECONDS
+from tests.unit.core.manifests.samples import world
+from tests.unit.operator.harness import Harness, running
+
+NAME = "aurora-gateway"
+INGRESS = {"host": "world.example.com"}
+ROUTE = {"parentRefs": [{"name": "edge", "namespace": "infra", "sectionName": "https"}]}
+TLS = {"secretRef": {"name": "aurora-tls"}}
+NGINX = "nginx.ingress.kubernetes.io"
+FAILED, HEALTHY = ("True", "RouteFailed"), ("False", "AsExpected")
+PROMETHEUS = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+AGENTS = {"podSelector": {"matchLabels": {"app": "agent"}}}
+
+
+def degraded(harness: Harness) -> tuple[str, str]:
+    return harness.condition("World", "aurora", "Degraded")
+
+
+def fail_to_list_routes(harness: Harness, status: int) -> None:
+    find = harness.kube.find
+
+    async def find_others(kind: str, namespace: str | None, **only: Any) -> list[Any]:
+        if kind in ("Ingress", "HTTPRoute"):
+            raise KubernetesError(f"status {status}", status=status)
+        return await find(kind, namespace, **only)
+
+    harness.kube.find = find_others  # type: ignore[method-assign]
+
+
+def admitted(port: int, *, has_protected_pods: bool = False, **spec: Any) -> dict[str, list[Any]]:
+    """Return the sources that each NetworkPolicy admits to a port. None stands for all sources."""
+    topology = plan_world(world("aurora", observers={"replicas": 1, **spec.pop("observers", {})}, **spec), [], [])
+    policies = services.network_policies(topology, "ops", readers=[PROMETHEUS], has_protected_pods=has_protected_pods)
+    return {
+        policy["metadata"]["name"].removeprefix("aurora-"): [
+            source
+            for rule in policy["spec"]["ingress"]
+            if port in [item["port"] for item in rule["ports"]]
+            for source in rule.get("from") or [None]
+        ]
+        for policy in policies
+    }
+
+
+async def test_routes_are_created_repaired_and_deleted_without_restarting_pods() -> None:
+    harness = await running(1)
+    pods = {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
+    harness.apply("World", "aurora", gateway={"ingress": INGRESS, "httpRoute": ROUTE, "networkPolicyPeers": [AGENTS]})
+    await harness.settle()
+    assert harness.kube.read("HTTPRoute", NAME)["spec"]["parentRefs"] == ROUTE["parentRefs"]
+
+    harness.kube.merge("Ingress", NAME, {"spec": {"rules": []}})
+    harness.apply("World", "aurora", gateway={"httpRoute": None, "service": {"port": 80}})
+    await harness.settle()
+    (rule,) = harness.kube.read("Ingress", NAME)["spec"]["rules"]
+    assert rule["http"]["paths"][0]["backend"] == {"service": {"name": NAME, "port": {"number": 80}}}
+    assert harness.kube.names("HTTPRoute") == []
+    assert pods == {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
+
+    harness.kube.remove("World", "aurora")
+    assert harness.kube.names("Ingress") == []
+
+
+async def test_ingresses_of_the_user_are_never_modified_and_do_not_block_pods(text_snapshot: SnapshotAssertion) -> None:
+    harness = Harness()
+    for name in ("aurora", NAME):
+        meta = {"name": name, "namespace": "default", "labels": {"agentworld.dev/world": "aurora"}}
+        harness.kube.put({"kind": "Ingress", "metadata": meta, "spec": {}})
+    harness.apply("World", "aurora", gateway={"ingress": INGRESS})
+    await harness.settle()
+    assert (harness.condition("World", "aurora", "Ready")[0], degraded(harness)) == ("True", FAILED)
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
+
+    harness.apply("World", "aurora", gateway={"ingress": None})
+    await harness.settle()
+    assert degraded(harness) == HEALTHY
+    assert [write for write in harness.kube.writes if " Ingress " in write] == []
+
+
+@pytest.mark.parametrize("status", [403, 404, 503])
+async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(
+    status: int, text_snapshot: SnapshotAssertion
+) -> None:
+    harness = await running(1)
+    fail_to_list_routes(harness, status)
+    await harness.settle()
+    assert degraded(harness) == HEALTHY
+
+    harness.apply("World", "aurora", gateway={"httpRoute": ROUTE})
+    await harness.settle()
+    assert degraded(harness) == FAILED
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
+    assert harness.outcome.requeue_seconds == RETRY_SECONDS
+
+
+async def test_a_rejected_ingress_is_reported_and_retried(text_snapshot: SnapshotAssertion) -> None:
+    harness = await running(1)
+    harness.kube.forbidden.append(f"apply Ingress {NAME}")
+    harness.apply("World", "aurora", gateway={"ingress": INGRESS})
+    await harness.once()
+    assert degraded(harness) == FAILED
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
+    harness.kube.forbidden.clear()
+    await harness.settle()
+    assert (harness.kube.names("Ingress"), degraded(harness)) == ([NAME], HEALTHY)
+
+
+async def test_refusal_by_the_gateway_is_reported_until_the_route_changes(text_snapshot: SnapshotAssertion) -> None:
+    harness = await running(1, gateway={"httpRoute": ROUTE})
+    refusal = {"type": "Accepted", "status": "False", "reason": "NotAllowedByListeners", "message": "wrong namespace"}
+    parent = {"parentRef": {"name": "edge"}, "conditions": [{**refusal, "observedGeneration": 1}]}
+    harness.kube.merge("HTTPRoute", NAME, {"status": {"parents": [parent]}})
+    await harness.settle()
+    assert degraded(harness) == FAILED
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
+    harness.apply("World", "aurora", gateway={"httpRoute": {"parentRefs": [{"name": "other"}]}})
+    await harness.settle()
+    assert degraded(harness) == HEALTHY
+
+
+@pytest.mark.parametrize(
+    ("gateway_tls", "ingress_tls", "expected"),
+    [
+        (None, None, None),
+        (TLS, None, {"secretName": "aurora-tls"}),
+        (TLS, {"secretRef": {"name": "public"}}, {"secretName": "public"}),
+        (None, {}, {}),
+    ],
+)
+def test_ingress_uses_tls_on_each_side_that_has_it(gateway_tls: Any, ingress_tls: Any, expected: Any) -> None:
+    gateway = {"tls": gateway_tls, "ingress": {**INGRESS, "tls": ingress_tls}}
+    ingress = build_routes(world("aurora", gateway=gateway))["Ingress"]
+    assert ingress["spec"].get("tls") == (None if expected is None else [{"hosts": [INGRESS["host"]], **expected}])
+    assert ingress["metadata"]["annotations"].get(f"{NGINX}/backend-protocol") == ("HTTPS" if gateway_tls else None)
+
+
+def test_annotations_of_the_user_override_the_defaults() -> None:
+    annotations = {f"{NGINX}/proxy-read-timeout": "60"}
+    ingress = build_routes(world("aurora", gateway={"ingress": {**INGRESS, "annotations": annotations}}))["Ingress"]
+    assert annotations.items() <= ingress["metadata"]["annotations"].items()
+
+
+@pytest.mark.parametrize(("fields", "timeouts"), [({}, {"request": "0s"}), ({"disableTimeout": False}, None)])
+def test_http_route_turns_off_the_timeout_by_default(fields: dict[str, bool], timeouts: Any) -> None:
+    route = build_routes(world("aurora", gateway={"httpRoute": {**ROUTE, **fields}}))["HTTPRoute"]
+    assert route["spec"]["rules"][0].get("timeouts") == timeouts
+
+
+def test_client_services_announce_tls_and_omit_the_internal_port() -> None:
+    observers = {"replicas": 1, "service": {"type": "LoadBalancer"}}
+    topology = plan_world(world("aurora", gateway={"tls": TLS, "access": {}}, observers=observers), [], [])
+    ports = {kind: services.follower_service(topology, kind)["spec"]["ports"] for kind in ("gateway", "observer")}
+    assert {kind: [(port["targetPort"], port.get("appProtocol")) for port in ports[kind]] for kind in ports} == {
+        "gateway": [("http", "https")],
+        "observer": [("http", "https"), ("p2p", None)],
+    }
+
+
+@pytest.mark.parametrize(
+    "state", [{"network": {"peers": "Members"}}, {"has_protected_pods": True}], ids=["turned on", "being turned off"]
+)
+def test_only_the_operator_and_metric_readers_reach_the_internal_port(state: dict[str, Any]) -> None:
+    sources = admitted(8081, **state)
+    assert len(sources) == 3
+    for operator, reader in sources.values():
+        assert operator["namespaceSelector"] == {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
+        assert reader == PROMETHEUS
+
+
+def test_policies_of_an_unprotected_world_admit_all_clients_and_have_no_internal_port() -> None:
+    assert not any(admitted(8081).values())
+    assert admitted(8080)["gateway"] == admitted(8080)["observer"] == [None]
+
+
+def test_network_policy_peers_restrict_clients_but_not_the_operator() -> None:
+    sources = admitted(8080, gateway={"networkPolicyPeers": [AGENTS]}, observers={"networkPolicyPeers": []})
+    assert sources["observer"] == sources["validators"]
+    assert sources["gateway"] == [*sources["validators"], AGENTS]
