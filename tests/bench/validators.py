@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import ssl
 import subprocess
 import sys
 import time
@@ -15,7 +16,9 @@ from typing import Self
 
 import aiohttp
 
+from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import CBOR, GatewayClient
+from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import encode
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, Actions, GenesisModule, Parameters
@@ -23,13 +26,17 @@ from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for
+from tests.bench.protection import write_access_file
 from tests.unit.node.material import Material
 
 TIMEOUT_SECONDS = 300
 
 
 class Validators:
-    """A world that runs inside a ``with`` block. Its loads take their actions from ``actions``."""
+    """A world that runs inside a ``with`` block. Its loads take their actions from ``actions``.
+
+    If it is ``protected``, clients need TLS and a token, which are in ``credentials``.
+    """
 
     def __init__(
         self,
@@ -39,14 +46,17 @@ class Validators:
         actions: Iterable[ActionEnvelope] = (),
         parameters: Parameters = NEW_WORLD,
         modules: Sequence[GenesisModule] = (),
+        protected: bool = False,
     ):
         folder.mkdir()
         names = [f"v{number}" for number in range(count)]
         self.material = Material(folder, validators=names, parameters=parameters, lease=LeaseConfig(), modules=modules)
-        ports = free_ports(2 * count)
+        ports = free_ports(3 * count)
         self.p2p_ports = dict(zip(names, ports[:count], strict=True))
-        self._http_ports = dict(zip(names, ports[count:], strict=True))
-        self._urls = [f"http://127.0.0.1:{port}" for port in self._http_ports.values()]
+        self._http_ports = dict(zip(names, ports[count : 2 * count], strict=True))
+        self._internal_ports = dict(zip(names, ports[2 * count :], strict=True)) if protected else {}
+        self.credentials = write_access_file(folder) if protected else Credentials()
+        self.urls = [f"{'https' if protected else 'http'}://127.0.0.1:{port}" for port in self._http_ports.values()]
         self.data_dir = self.material.node_folder(names[0]) / "data"
         self._actions = iter(actions)
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -65,9 +75,18 @@ class Validators:
                     mempool_max_per_actor=10_000,
                     mempool_max_per_source=0,
                 )
-                command = [sys.executable, "-m", "agentworld_node", "node", "--config"]
+                command = [
+                    sys.executable,
+                    "-m",
+                    "agentworld_node",
+                    "node",
+                    "--config",
+                    self.material.write_config(config),
+                ]
+                if port := self._internal_ports.get(name):
+                    command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
                 log_file = self.material.folder / f"{name}.log"
-                self._processes.append(start([*command, self.material.write_config(config)], log_file))
+                self._processes.append(start(command, log_file))
             wait_for(self._are_ready, "the validators are ready", seconds=TIMEOUT_SECONDS)
         except BaseException:
             stop_all(self._processes)
@@ -82,7 +101,7 @@ class Validators:
         return [process.pid for process in self._processes]
 
     def heights(self) -> list[int]:
-        return [json.loads(_get(f"{url}/v1/status"))["head"]["height"] for url in self._urls]
+        return [json.loads(_get(f"{url}/v1/status", self.credentials))["head"]["height"] for url in self.urls]
 
     def stored_bytes(self) -> int:
         """Return the size of the first validator's database, without its free pages."""
@@ -95,8 +114,8 @@ class Validators:
         The actions are signed beforehand. Requests go to the validators in turn, with ``in_flight`` open at each.
         """
         bodies = [self._sign_request(min(per_request, count - first)) for first in range(0, count, per_request)]
-        queues = {url: iter(bodies[number :: len(self._urls)]) for number, url in enumerate(self._urls)}
-        sender = _Sender(interval=rate and per_request / rate)
+        queues = {url: iter(bodies[number :: len(self.urls)]) for number, url in enumerate(self.urls)}
+        sender = _Sender(self.credentials, interval=rate and per_request / rate)
         cpu_before, started = cpu_seconds(self.pids), time.perf_counter()
         asyncio.run(sender.send(queues, in_flight))
         seconds = time.perf_counter() - started
@@ -120,8 +139,8 @@ class Validators:
                 if time.monotonic() < deadline:
                     yield self._sign_request(per_request)
 
-        sender = _Sender(interval=per_request / rate)
-        asyncio.run(sender.send({self._urls[0]: sign_until_deadline()}, in_flight))
+        sender = _Sender(self.credentials, interval=per_request / rate)
+        asyncio.run(sender.send({self.urls[0]: sign_until_deadline()}, in_flight))
         if sender.last_error:
             print(f"some actions did not succeed; last error: {sender.last_error}", flush=True)
         return sender.succeeded
@@ -132,12 +151,12 @@ class Validators:
 
     async def _verify(self, height: int) -> None:
         hashes = set()
-        for url in self._urls:
-            async with GatewayClient(url) as client:
+        for url in self.urls:
+            async with GatewayClient(url, credentials=self.credentials) as client:
                 hashes.add(block_hash_of((await client.blocks(height, limit=1))[0].block))
         assert len(hashes) == 1, f"the validators have different blocks at height {height}: {hashes}"
         checksum, next_height = 0, 1
-        async with GatewayClient(self._urls[-1]) as client:
+        async with GatewayClient(self.urls[-1], credentials=self.credentials) as client:
             while next_height <= height:
                 bundles = await client.blocks(next_height)
                 assert bundles, f"block {next_height} is missing"
@@ -153,9 +172,11 @@ class Validators:
     def _are_ready(self) -> bool:
         if any(process.poll() is not None for process in self._processes):
             raise ChildProcessError(f"a validator has exited; see the logs in {self.material.folder}")
+        internal_urls = [f"https://127.0.0.1:{port}" for port in self._internal_ports.values()]
         try:
-            for url in self._urls:
-                _get(f"{url}/readyz")
+            for url in internal_urls or self.urls:
+                # Like a kubelet, accept the self-signed certificate of an internal port.
+                _get(f"{url}/readyz", Credentials(tls=ssl._create_unverified_context()))
         except OSError:
             return False
         return True
@@ -164,7 +185,9 @@ class Validators:
 class _Sender:
     """Post requests, one every ``interval`` seconds if that is given, and wait until their actions are committed."""
 
-    def __init__(self, *, interval: float | None):
+    def __init__(self, credentials: Credentials, *, interval: float | None):
+        self._credentials = credentials
+        self._headers = {"Content-Type": CBOR, **_authorization(credentials)}
         self._interval = interval
         self._turns = itertools.count()
         self._started = time.perf_counter()
@@ -173,7 +196,8 @@ class _Sender:
         self.latencies: list[float] = []
 
     async def send(self, queues: Mapping[str, Iterator[bytes]], in_flight: int) -> None:
-        timeout, connector = aiohttp.ClientTimeout(total=TIMEOUT_SECONDS), aiohttp.TCPConnector(limit=0)
+        timeout = aiohttp.ClientTimeout(total=TIMEOUT_SECONDS)
+        connector = aiohttp.TCPConnector(limit=0, ssl=self._credentials.tls or True)
         async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session, asyncio.TaskGroup() as tasks:
             for _ in range(in_flight):
                 for url, bodies in queues.items():
@@ -187,7 +211,7 @@ class _Sender:
             if self._interval:
                 due = self._started + next(self._turns) * self._interval
                 await asyncio.sleep(due - time.perf_counter())
-            async with session.post(address, data=body, headers={"Content-Type": CBOR}) as response:
+            async with session.post(address, data=body, headers=self._headers) as response:
                 answer = await response.json()
             self.latencies.append(time.perf_counter() - due)
             for result in answer.get("results", [answer]):
@@ -197,6 +221,11 @@ class _Sender:
                     self.last_error = result
 
 
-def _get(url: str) -> bytes:
-    with urllib.request.urlopen(url, timeout=60) as response:
+def _authorization(credentials: Credentials) -> dict[str, str]:
+    return {"Authorization": f"Bearer {credentials.token}"} if credentials.token else {}
+
+
+def _get(url: str, credentials: Credentials) -> bytes:
+    request = urllib.request.Request(url, headers=_authorization(credentials))
+    with urllib.request.urlopen(request, timeout=60, context=credentials.tls) as response:
         return response.read()

@@ -1,0 +1,25 @@
+"""A certificate, a token and an access file for nodes that run without a control plane."""
+
+from __future__ import annotations
+
+import secrets
+import ssl
+from pathlib import Path
+
+from agentworld_client.credentials import Credentials
+from agentworld_client.util.certificates import parse_certificate
+from agentworld_core.access import ACCESS_FILE, AccessPolicy, ClientRules, TokenGrant, token_digest
+from tests.private_cloud import create_certificates
+
+
+def write_access_file(folder: Path) -> Credentials:
+    """Write an access file that requires TLS and a token, and ``ca.crt``. Return the credentials of a client."""
+    (ca, key_and_chain), token = create_certificates(), secrets.token_urlsafe(32)
+    policy = AccessPolicy(
+        internal_key=secrets.token_hex(32),
+        clients=ClientRules(tokens=(TokenGrant(name="load", role="Submit", digest=token_digest(token)),)),
+        tls=parse_certificate(key_and_chain.encode(), key_and_chain.encode()),
+    )
+    (folder / ACCESS_FILE).write_text(policy.to_json(), encoding="utf-8")
+    (folder / "ca.crt").write_text(ca, encoding="utf-8")
+    return Credentials(token=token, tls=ssl.create_default_context(cadata=ca))

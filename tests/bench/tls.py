@@ -1,0 +1,60 @@
+"""The throughput of a validator with TLS and a token, relative to one without."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+from statistics import median
+
+from agentworld_core.planning.topology import NEW_WORLD
+from tests.bench.processes import LoadRun
+from tests.bench.report import Result
+from tests.bench.validators import Validators
+from tests.bench.workloads import PLAIN_AGENTS, plain_actions
+
+GOAL = 0.9
+# With a pause between blocks, both worlds would wait for the same timer, which would hide the cost of TLS.
+NO_PAUSE = dataclasses.replace(NEW_WORLD, block_interval_ms=0)
+LOADS = {
+    "256 actions in a request": {"per_request": 256, "in_flight": 6},
+    "one action in a request": {"per_request": 1, "in_flight": 16},
+}
+
+
+def compare_with_plain_http(work_dir: Path, quick: bool) -> list[Result]:
+    """Load both worlds in turn. The order alternates, so that a drift of the machine favors neither."""
+    pairs, seconds = (2, 0.2) if quick else (13, 3.0)
+    results = []
+    with (
+        Validators(work_dir / "plain", count=1, actions=plain_actions(), parameters=NO_PAUSE) as plain,
+        Validators(work_dir / "tls", count=1, actions=plain_actions(), parameters=NO_PAUSE, protected=True) as tls,
+    ):
+        for world in (plain, tls):
+            world.load(PLAIN_AGENTS)
+        for name, load in LOADS.items():
+            # The warm-up also sets the size of a run, so that the benchmark takes equally long on every machine.
+            warm_up = [world.load(128 if quick else PLAIN_AGENTS, **load) for world in (tls, plain)]
+            count = max(1, round(seconds * warm_up[-1].rate))
+            runs: dict[Validators, list[LoadRun]] = {tls: [], plain: []}
+            order = [tls, plain]
+            for _ in range(pairs):
+                for world in order:
+                    runs[world].append(world.load(count, **load))
+                order.reverse()
+            results.append(_summarize(name, runs[tls], runs[plain]))
+        plain.verify()
+        tls.verify()
+    return results
+
+
+def _summarize(load_name: str, ours: list[LoadRun], theirs: list[LoadRun]) -> Result:
+    return Result(
+        id="tls",
+        case=f"TLS and a token, 1 validator, {load_name}: highest rate",
+        ours=median(run.rate for run in ours),
+        theirs=median(run.rate for run in theirs),
+        unit="actions/s",
+        peer="plain HTTP",
+        ratios=[our.rate / their.rate for our, their in zip(ours, theirs, strict=True)],
+        goal=GOAL,
+    )
