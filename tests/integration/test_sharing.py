@@ -20,7 +20,9 @@ from yarl import URL
 
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.access import ROLE_LIMIT_HEADER
 from agentworld_node.api.server import OPERATIONS
+from agentworld_node.supervisor.endpoints import find_endpoint
 from tests.browser import Chromium, page
 from tests.integration.blackbox import isolation
 from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
@@ -28,6 +30,10 @@ from tests.system_packages import provide
 
 ROOT = Path(__file__).parents[2]
 JOIN = ("--agent", "ada", "agent.register", '{"position": [0, 0]}')
+INTERNAL_PATHS = (
+    *("/control/", "/livez", "/metrics", "/readyz"),
+    *("/v1/audit", "/v1/dead-letters", "/v1/drafts", "/v1/peers", "/v1/providers"),
+)
 
 
 @pytest.fixture(autouse=True)
@@ -51,8 +57,42 @@ async def answer(address: str, method: str = "GET", **more: Any) -> tuple[int, s
         return response.status, await response.text()
 
 
-async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(tmp_path: Path) -> None:
-    async with LocalWorld(tmp_path, world(1)) as local:
+async def check_guest_limits(links: dict[str, str], owner_token: str) -> None:
+    """Assert that no route and no header gives a guest more than the role of the link."""
+    claims = {ROLE_LIMIT_HEADER: "Submit", "Authorization": f"Bearer {owner_token}"}
+    for operation in OPERATIONS:
+        path, method = re.sub(r"\{.*\}", "1", operation.path), operation.route.method
+        is_internal = path.startswith(INTERNAL_PATHS)
+        if is_internal or method != "GET":
+            assert (await answer(links["look"] + path, method, headers=claims))[0] == 403, path
+        if is_internal:
+            assert (await answer(links["play"] + path, method, headers=claims))[0] == 403, path
+    for path in ("/v1/state/../../metrics", "/v1/state/%2e%2e/%2e%2e/metrics", "/page/..%2Fmetrics", "/x/../metrics"):
+        assert (await answer(links["play"] + path))[0] == 404
+    async with aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()) as session:
+        for name in ("look", "play"):
+            async with session.get(links[name], ssl=False, allow_redirects=False) as response:
+                (cookie,) = response.cookies.values()
+            assert (response.status, cookie["secure"], cookie["httponly"], cookie["samesite"]) == (
+                303,
+                True,
+                True,
+                "Lax",
+            )
+            # The gateway would reject this token, and this limit, if the proxy forwarded them.
+            headers = {"Cookie": f"{cookie.key}={cookie.value}", "Authorization": "Bearer mine", ROLE_LIMIT_HEADER: "x"}
+            door = URL(links[name]).origin()
+            async with session.get(door / "v1/time", ssl=False, headers=headers) as response:
+                control = (await response.json())["control"]
+            assert (response.headers["Agentworld-May"], response.headers["Cache-Control"]) == (name, "no-store")
+            assert (await answer(f"{control}/v1/time", "POST", json={}, headers={"Origin": str(door)}))[0] == 403
+
+
+@pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "None"}}], ids=["open", "protected"])
+async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(
+    tmp_path: Path, gateway: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with LocalWorld(tmp_path, world(1, gateway=gateway)) as local:
         state = await local.up()
         assert not state.shared
         assert not list(local.data.glob("share.*"))
@@ -60,7 +100,8 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
         links = (await local.control().world()).shared
         play, look, door = links["play"], links["look"], str(URL(links["play"]).origin())
         assert all(text in said.stdout for text in (*links.values(), "█"))
-        assert look in (await run_cli("status", "-g", state.gateway)).stdout
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", state.gateway)
+        assert look in (await run_cli("status")).stdout
         assert {file.stat().st_mode & 0o777 for file in local.data.glob("share.*")} == {0o600}
         shown = await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", URL(door).port))
         assert hashlib.sha256(ssl.PEM_cert_to_DER_cert(shown)).digest().hex(":").upper() == links["fingerprint"]
@@ -70,11 +111,7 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
             for start in (door, f"{door}/invite/wrong", f"{door}/invite/"):
                 status, text = await answer(start + path, method)
                 assert (status, "invitation link" in text) == (403, True), path
-        for path in ("/metrics", "/v1/peers", "/v1/audit", "/v1/dead-letters", "/readyz"):
-            assert (await answer(play + path))[0] == 403
-        for path in ("/v1/state/../../metrics", "/v1/state/%2e%2e/%2e%2e/metrics", "/page/..%2Fmetrics"):
-            assert (await answer(play + path))[0] == 404
-        assert (await answer(f"{play}/control/v1/writer", "POST"))[0] == 403
+        await check_guest_limits(links, find_endpoint(local.data, "aurora-0", client_port=0).credentials.token)
 
         refused = await run_cli("submit", "-g", look, *JOIN)
         assert "only allows watching" in refused.stderr

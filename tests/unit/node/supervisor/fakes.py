@@ -5,11 +5,13 @@ The nodes and their chain of membership directories are simulated in memory. The
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 from agentworld_client.status import IN_SYNC, LAGGING, AlertsState, Epoch, Head, NodeStatus
+from agentworld_core.access import AccessPolicy
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import AgentWorldError, NotAvailable, StateMismatch
 from agentworld_core.ids import peer_id_of
@@ -185,7 +187,13 @@ class FakePoller(StatusPoller):
             key_problems=(*folder.keys.problems, *chain.warnings.get(config.node_id, ())),
             progress=chain.progress.get(config.node_id, IDLE),
             alerts=chain.alerts.get(config.node_id, AlertsState()),
+            access_revision=self._access_revision(config.node_id),
         )
+
+    def _access_revision(self, node_id: str) -> str:
+        if not self._fleet.protection[node_id]:
+            return ""
+        return AccessPolicy.from_dict(json.loads(self._home.access_file.read_text())).revision
 
 
 class FakeProcess:
