@@ -76,6 +76,18 @@ def internal_credentials(key: InternalKey, peer_ids: frozenset[str] = frozenset(
     return Credentials(token=key.token, tls=NodeIdentityCheck(key, peer_ids))
 
 
+class PinnedCertificate(aiohttp.Fingerprint):
+    """Accepts only the certificate with a given SHA-256 hash, whichever host names it lists."""
+
+    def check(self, transport: asyncio.Transport) -> None:
+        """Raise ServerFingerprintMismatch for any other certificate."""
+        try:
+            super().check(transport)
+        except aiohttp.ServerFingerprintMismatch:
+            _abort_soon(transport)
+            raise
+
+
 class NodeIdentityCheck(aiohttp.Fingerprint):
     """Verifies the certificate of an internal port.
 
@@ -95,11 +107,20 @@ class NodeIdentityCheck(aiohttp.Fingerprint):
         is_expected = not self._peer_ids or peer_id in self._peer_ids
         if not peer_id or not is_expected or not self._key.is_node_proof(proof, peer_id):
             host, port, *_ = transport.get_extra_info("peername") or ("", 0)
+            _abort_soon(transport)
             raise NodeIdentityMismatch(",".join(sorted(self._peer_ids)).encode(), peer_id.encode(), host, port)
 
 
 class NodeIdentityMismatch(aiohttp.ServerFingerprintMismatch):
     """The server on an internal port is not the expected node, or does not hold the world's current internal key."""
+
+
+def _abort_soon(transport: asyncio.Transport) -> None:
+    """Drop the connection to a rejected server, once aiohttp has finished inspecting it.
+
+    aiohttp's own orderly TLS shutdown would keep the socket open until that server responds.
+    """
+    asyncio.get_running_loop().call_soon(transport.abort)
 
 
 def _read_identity(certificate_der: bytes) -> tuple[str, str]:

@@ -26,7 +26,7 @@ from pathlib import Path
 import aiohttp
 
 from agentworld_client.credential_lookup import CredentialLookup, has_password
-from agentworld_client.credentials import Credentials
+from agentworld_client.credentials import Credentials, PinnedCertificate
 from agentworld_client.errors import (
     GatewayError,
     GatewayUnreachable,
@@ -190,7 +190,12 @@ class HttpTransport:
                 raise _refusal_of(url, response, await read_body(response, self.max_answer_bytes))
             if response.content_type == "text/html":  # such as the login page of a proxy
                 raise no_gateway(url, response.status, response.headers)
-            yield response
+            try:
+                yield response
+            finally:
+                # An orderly TLS shutdown waits for the server, and leaks the socket if the program exits meanwhile.
+                if response.connection is not None and response.connection.transport is not None:
+                    response.connection.transport.abort()
 
     async def _send(
         self,
@@ -304,7 +309,7 @@ def _ssl_option(
     which selects the system's trust store.
     """
     match = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
-    return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{match[1]}=")) if match else tls or True
+    return PinnedCertificate(base64.urlsafe_b64decode(f"{match[1]}=")) if match else tls or True
 
 
 async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:

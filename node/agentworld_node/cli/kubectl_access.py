@@ -14,10 +14,8 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-import aiohttp
-
 from agentworld_client.credential_lookup import TOKEN_VARIABLE, environment_token
-from agentworld_client.credentials import Credentials, internal_credentials, register_credentials
+from agentworld_client.credentials import Credentials, PinnedCertificate, internal_credentials, register_credentials
 from agentworld_client.util.secret_files import parse_token
 from agentworld_core.access import InternalKey, Role
 from agentworld_core.dataclass import dataclass
@@ -123,7 +121,7 @@ def _find_client_access(secrets: _SecretReader, world: Mapping[str, Any], pod: M
         if not certificate.get("fingerprint"):
             message = f"{name} has no usable certificate, so its client port accepts no connections"
             raise NotAvailable(message, remedy=f"run `{describe}`, and read the condition CertificateValid")
-        tls = aiohttp.Fingerprint(bytes.fromhex(certificate["fingerprint"]))
+        tls = PinnedCertificate(bytes.fromhex(certificate["fingerprint"]))
     token, note = _find_token(secrets, name, status)
     return PodAccess(pod=pod["metadata"]["name"], credentials=Credentials(token=token, tls=tls), note=note)
 
