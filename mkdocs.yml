@@ -58,6 +58,7 @@ nav:
       - operations/gitops.md
       - operations/agents-on-kubernetes.md
       - operations/tls-and-authentication.md
+      - operations/closed-peer-network.md
       - operations/exposing-a-world.md
       - operations/scaling.md
       - operations/key-rotation.md

@@ -130,7 +130,8 @@ METRICS: dict[str, tuple[str, str]] = {
         "counter",
         (
             "Peer-to-peer network counters, by name. published_directly counts the published messages that did not "
-            "need gossip"
+            "need gossip. connections_refused counts the peers that a closed peer network refused, and dials_refused "
+            "the times that this node was refused"
         ),
     ),
     "agentworld_network_height": ("gauge", "Highest committed block height that this node has learned of"),

@@ -35,10 +35,12 @@ class PeerUnavailable(NotAvailable):
     code = "peer_unavailable"
 
 
-class PeerRefused(NotAvailable):
+class PeerRefused(AgentWorldError):
     """A node with a closed peer network does not admit the other end of a connection."""
 
     code = "peer_refused"
+    wire = "ERR_UNAUTHORIZED"
+    http_status = 403
 
     def __init__(self, message: str, *, remedy: str, refusing_id: str = ""):
         super().__init__(message, remedy=remedy)

@@ -677,7 +677,7 @@ class TlsNetwork:
 
 
 async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:
-    """Wait for the TLS connection and the stream's setup. Raise OSError or NotAvailable if either fails."""
+    """Wait for the TLS connection and the stream's setup. Raise OSError, PeerRefused or PeerUnavailable if not."""
     try:
         await tls_connection
         await stream.setup_done.wait()

@@ -145,7 +145,7 @@ KINDS: dict[type[AgentWorldError], tuple[str, str]] = {
     Expired: ("action_expired", "ERR_TIMEOUT"),
     NotAvailable: ("not_available", "ERR_NOT_AVAILABLE"),
     PeerUnavailable: ("peer_unavailable", "ERR_NOT_AVAILABLE"),
-    PeerRefused: ("peer_refused", "ERR_NOT_AVAILABLE"),
+    PeerRefused: ("peer_refused", "ERR_UNAUTHORIZED"),
     StorageFull: ("storage_full", "ERR_NOT_AVAILABLE"),
     SandboxMissing: ("sandbox_missing", "ERR_NOT_AVAILABLE"),
 }

@@ -116,6 +116,21 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
+async def test_protected_party_fetches_the_genesis_with_the_identity_of_its_first_validator() -> None:
+    harness = await with_card()
+    harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["ada.example:4100"]})
+    await harness.settle()
+    assert [volume["name"] for volume in harness.kube.read("Pod", FETCHER)["spec"]["volumes"]] == ["tmp"]
+    harness.apply("World", "aurora", network={"peers": "Members"})
+    await harness.settle()
+    spec = harness.kube.read("Pod", FETCHER)["spec"]
+    (container,) = spec["containers"]
+    secret = spec["volumes"][-1]["secret"]
+    assert secret["secretName"] == "aurora-0-identity"
+    path = f"{container['volumeMounts'][-1]['mountPath']}/{secret['items'][0]['path']}"
+    assert container["args"][-1] == f"--identity-file={path}"
+
+
 async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))

@@ -8,13 +8,15 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_core.access import AccessPolicy
+from agentworld_node.access_file import AccessFile
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Network
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
 from tests.unit.node.maintenance.data_dirs import files_below
-from tests.unit.node.material import registrations
+from tests.unit.node.material import identity, registrations
 from tests.unit.node.running import MemoryWorld, eventually
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 from tests.unit.node.sync.test_state_sync import grow
@@ -59,6 +61,25 @@ async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     await eventually(lambda: late.height == first.height, what="the gateway")
     assert late.node.ledger.chain == first.chain
     assert (late.node.ledger.start_height > 13) == (grown > 0)
+
+
+@pytest.mark.slow
+async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key(
+    alone: MemoryWorld, lost: HistoryMissing, tmp_path: Path
+) -> None:
+    policy, path = AccessPolicy(internal_key="a" * 64, peers="Members"), tmp_path / "access.json"
+    path.write_text(policy.to_json())
+    finder = alone.nodes["v0"].node.peer_finder
+    finder.access = lambda: policy
+    finder.set_listed_peers(())
+    alone.material.write_peers({"v0": 4001})
+    config = alone.material.config("g0", roles=("gateway",))
+    with pytest.raises(HistoryMissing, match="refused by its peers"):
+        await recover_snapshot(config, lost, network=alone.network("g0"), timeout_seconds=0)
+    access_file = AccessFile(path, internal_port=0, identity=identity("g0"))
+    await recover_snapshot(config, lost, network=alone.network("g0"), access_file=access_file)
+    (late,) = await alone.start("g0", roles=("gateway",))
+    assert late.height == 13
 
 
 @pytest.mark.slow
