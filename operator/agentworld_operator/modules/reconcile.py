@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import functools
+import gzip
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
@@ -44,6 +45,9 @@ STEP_TIMEOUT_SECONDS = 60.0
 
 FOLLOW_UP_SECONDS = 1.0
 RETRY_SECONDS = 10.0
+
+MAX_CONFIG_MAP_BYTES = 1024 * 1024
+"""The API server's limit for the total size of a ConfigMap's entries."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -241,10 +245,15 @@ class _Reconcile:
         """Store a built module for the holders of offline keys, and return the command that fetches it."""
         world, files = self._world.metadata, download_files(built)
         name = f"{world.name}.built.{built.module_id}.{digest_of(self._store.record(built.module_id).build)}"
-        await self._store.ensure(files_config_map(module_metadata(world, name, built.module_id), files))
+        entries, suffix, decode = files, "", "base64 -d"
+        if sum(map(len, files.values())) > MAX_CONFIG_MAP_BYTES:
+            # Compressed, the files always fit: the record holds them in a smaller space, compressed and in base64.
+            suffix, decode = ".gz", "base64 -d | gunzip"
+            entries = {file + suffix: await asyncio.to_thread(gzip.compress, data, 6) for file, data in files.items()}
+        await self._store.ensure(files_config_map(module_metadata(world, name, built.module_id), entries))
         get = f"kubectl get configmap {name} -n {world.namespace}"
-        paths = {file: file.replace(".", r"\.") for file in files}
-        return " && ".join(f"{get} -o 'jsonpath={{.binaryData.{paths[file]}}}' | base64 -d > {file}" for file in files)
+        paths = {file: (file + suffix).replace(".", r"\.") for file in files}
+        return " && ".join(f"{get} -o 'jsonpath={{.binaryData.{paths[file]}}}' | {decode} > {file}" for file in files)
 
     async def _remove(self, module_id: str) -> float | None:
         """Deactivate a module whose WorldModule has been deleted, and then delete its record."""

@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import json
+import random
+from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -338,6 +342,37 @@ async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_delet
     cluster.kube.remove("WorldModule", "town")
     await cluster.settle()
     assert (len(cluster.harness.events("DeactivationPending")), cluster.objects()) == (1, [RECORD])
+
+
+@pytest.mark.real_time
+async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_map(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    # The random part does not compress, so the record is nearly full too.
+    code = CODE + random.Random(0).randbytes(720_000) + bytes(3_000_000)
+    output = encode_build_output(BuiltModule(code, {**MANIFEST, "module_id": "town", "wasm_hash": content_id(code)}))
+    create = cluster.kube.create
+
+    async def create_within_limit(desired: Object) -> Object:
+        if desired["kind"] == "ConfigMap" and sum(map(len, files_of(desired).values())) > 1024 * 1024:
+            raise KubernetesError("Too long: may not be more than 1048576 bytes", status=422)
+        return await create(desired)
+
+    monkeypatch.setattr(cluster.kube, "create", create_within_limit)
+    monkeypatch.setattr(cluster.kube, "read_log", AsyncMock(return_value=output.encode()))
+    cluster.obstacles["town"] = Deployment(reason="SignaturesMissing", module_id="town", needs_download=True)
+    await cluster.settle()
+    assert cluster.state() == "Reconciling SignaturesMissing", cluster.message
+
+    # Run the commands from the message. A shell function stands in for kubectl, and prints the selected entry.
+    (name,) = cluster.objects("ConfigMap")
+    for key, value in cluster.kube.read("ConfigMap", name)["binaryData"].items():
+        (tmp_path / ("jsonpath={.binaryData." + key.replace(".", r"\.") + "}")).write_text(value)
+    script = 'kubectl() { cat "$7"; }; ' + cluster.message[cluster.message.index("kubectl get") :]
+    shell = await asyncio.create_subprocess_exec("sh", "-c", script, cwd=tmp_path)
+    assert await shell.wait() == 0
+    assert content_id((tmp_path / "town.wasm").read_bytes()) == content_id(code)
+    assert json.loads((tmp_path / "town.json").read_text())["wasm_hash"] == content_id(code)
 
 
 async def test_deleting_a_resource_that_never_built_deactivates_nothing(cluster: Cluster) -> None:
