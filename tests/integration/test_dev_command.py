@@ -102,7 +102,7 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
         assert tried[:3] == ["submit", "lake.fish", '{"fish": 1}']
         submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
         caught = await run_cli(*submit)
-        assert (caught.returncode, "lake answers 97" in caught.stdout) == (0, True), caught.stdout + caught.stderr
+        assert (caught.returncode, "lake returned 97" in caught.stdout) == (0, True), caught.stdout + caught.stderr
         await dev.says('lake.caught {"fish": 3')
 
         lake.write_text(LAKE.replace("if not 1 <=", "if not 50 <="), encoding="utf-8")

@@ -96,10 +96,10 @@ def value_text(value: Any, *, limit: int | None = 400) -> str:
 
 
 def outcome_text(receipt: Mapping[str, Any]) -> str:
-    """Describe the result of a committed action: "ok" with the modules' answers, or the reason for its refusal."""
-    answers = [f"{module} answers {json.dumps(answer)}" for module, answer in receipt.get("results", {}).items()]
+    """Describe the result of a committed action: "ok" with the modules' results, or the reason for its refusal."""
+    results = [f"{module} returned {json.dumps(value)}" for module, value in receipt.get("results", {}).items()]
     refusal = f"{receipt['code']}: {receipt['message']}".removesuffix(": ")
-    return "; ".join(["ok", *answers]) if receipt["ok"] else refusal
+    return "; ".join(["ok", *results]) if receipt["ok"] else refusal
 
 
 def _cell(value: object) -> Text:

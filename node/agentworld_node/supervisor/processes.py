@@ -91,7 +91,7 @@ class NodeProcess:
                 process.kill()
                 await process.wait()
         if self._restart_task is not None:
-            # The task ends by itself, unless it is sleeping before a restart.
+            # The task ends automatically, unless it is sleeping before a restart.
             self._restart_task.cancel()
             await asyncio.gather(self._restart_task, return_exceptions=True)
         if process is None:
@@ -138,8 +138,8 @@ class NodeProcess:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                # In its own session, the node does not receive Ctrl-C; only the supervisor does. The node exits by
-                # itself if the supervisor is gone.
+                # In its own session, the node does not receive Ctrl-C; only the supervisor does. The node exits
+                # automatically if the supervisor is gone.
                 start_new_session=True,
                 env={**os.environ, PARENT_VARIABLE: str(os.getpid())},
             )
@@ -149,7 +149,7 @@ class NodeProcess:
             pid_record = {"pid": process.pid, "started": start_time(process.pid)}
             write_file(self._pid_file, json.dumps(pid_record).encode(), within=self._pid_file.parent)
         except OSError as error:
-            # The pid file is needed only if this supervisor is killed, and then the node soon exits by itself.
+            # The pid file is needed only if this supervisor is killed, and then the node soon exits automatically.
             log.warning(
                 "node %s is running, but writing its pid file %s failed: %s",
                 self.node_id,
@@ -200,7 +200,7 @@ async def terminate_leftover(folder: Path) -> bool:
     """
     pid_record = _read_pid_file(folder / "pid")
     if pid_record is None or start_time(pid_record[0]) != pid_record[1] or not _runs_in(folder, pid_record[0]):
-        # If a node is running nonetheless, it exits by itself when it notices that its supervisor is gone.
+        # If a node is running nonetheless, it exits automatically when it notices that its supervisor is gone.
         return False
     await _terminate(*pid_record)
     return True

@@ -42,7 +42,7 @@ They change constantly during a start or a key rotation, and the tables of nodes
 """
 
 # These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
-# settle fail on a problem. Unreachable or slow validators may recover by themselves. A world with a wrong clock, a
+# settle fail on a problem. Unreachable or slow validators may recover automatically. A world with a wrong clock, a
 # nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
 # corrected rules.
 _WARNING_REASONS = (

@@ -4,8 +4,8 @@
 the genesis. It then reconciles the world in a loop until it is asked to stop. Meanwhile, other commands reach it
 through its control endpoint.
 
-A failed reconcile is reported in the status and retried, and the nodes keep running. The supervisor exits by itself
-only if its world directory is deleted, moved or replaced.
+A failed reconcile is reported in the status and retried, and the nodes keep running. The supervisor exits
+automatically only if its world directory is deleted, moved or replaced.
 """
 
 from __future__ import annotations
