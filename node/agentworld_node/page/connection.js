@@ -128,6 +128,8 @@ document.addEventListener("visibilitychange", () => {
 
 sessionEvents.addEventListener("signin", async () => {
   const isFirstLoad = !view.live;
+  // The details may show the denial. A form stays, so that its input is not lost.
+  if (!view.selection.acting) invalidateDetails();
   await connect();
   if (isFirstLoad) await openUrlFragment();
 });

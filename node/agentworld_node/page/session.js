@@ -11,6 +11,7 @@ import { request } from "./transport.js";
 const STORAGE_KEY = `agent-world token ${location.pathname}`;
 // The token may be combined with a block or a comparison, as in #300&token=TOKEN or #token=TOKEN&45-300.
 const TOKEN_FRAGMENT = /^#(?:(?<before>.*?)&)?token=(?<token>.*?)(?:&(?<after>\d+(?:-\d+)?))?$/;
+const PERMISSION_HEADER = "Agentworld-May";
 const SIGN_IN_REASONS = ["missing_token", "invalid_token", "malformed_token"];
 const SIGN_IN_TIMEOUT_MS = 15_000;
 
@@ -73,7 +74,7 @@ export const get = async (path, signal) => fromJson(await (await send(path, "app
 
 /** Update `session` from the headers of a successful response. */
 function readRole(headers) {
-  const permission = headers.get("Agentworld-May");
+  const permission = headers.get(PERMISSION_HEADER);
   const acceptsTokens = permission !== null && headers.has("WWW-Authenticate");
   const role = { acceptsTokens, isGuest: permission !== null && !acceptsTokens, isReadOnly: permission === "look" };
   if (Object.keys(role).every((key) => session[key] === role[key])) return;
@@ -81,17 +82,24 @@ function readRole(headers) {
   emit("change");
 }
 
-/** Throw GatewayError unless the gateway lets a client with this token, or with "" for none, read the world. */
+/** Return whether a client with this token, or with "" for none, may act. Throws if it may not even read. */
 export async function checkToken(token) {
   const signal = AbortSignal.timeout(SIGN_IN_TIMEOUT_MS);
-  await (await request("v1/status", "application/json", { token, signal })).text();
+  const response = await request("v1/status", "application/json", { token, signal });
+  await response.text();
+  return response.headers.get(PERMISSION_HEADER) !== "look";
 }
 
-/** Use a token from now on, or none if it is "". If the gateway rejects it, throw and keep the previous one. */
+/**
+ * Use a token from now on, or none if it is "", and return whether it allows acting.
+ *
+ * If the gateway rejects the token, this throws and keeps the previous one.
+ */
 export async function signIn(text) {
   const token = await resolveToken(text);
-  await checkToken(token);
+  const mayAct = await checkToken(token);
   useToken(token);
+  return mayAct;
 }
 
 function useToken(token) {

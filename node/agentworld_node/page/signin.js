@@ -2,6 +2,7 @@
 
 import { $ } from "./dom.js";
 import { checkToken, currentToken, session, sessionEvents, signIn, signOut } from "./session.js";
+import { notify } from "./view.js";
 
 const dialog = $("sign-in-dialog");
 let promptedDenial = null; // the denial that the prompt was last opened for
@@ -31,8 +32,10 @@ async function promptAfterDenial(denial) {
 
 async function submitToken(token) {
   showError("");
+  const wantsToAct = !session.denial;
   try {
-    await signIn(token);
+    const mayAct = await signIn(token);
+    notify(wantsToAct && !mayAct ? "This token has the role Read. Acting needs the role Submit." : "", "role");
   } catch (error) {
     showError(error.name === "TimeoutError" ? "the gateway is not responding" : error.message);
     $("token").select();
@@ -45,6 +48,7 @@ function render() {
   document.body.classList.toggle("locked", Boolean(denial));
   $("read-only").hidden = $("sign-in").hidden = !(acceptsTokens && isReadOnly);
   $("sign-out").hidden = !(acceptsTokens && currentToken());
+  $("access").hidden = $("sign-in").hidden && $("sign-out").hidden;
   if (denial && denial !== promptedDenial) promptAfterDenial(denial);
   promptedDenial = denial;
 }
