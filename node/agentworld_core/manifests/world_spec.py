@@ -467,7 +467,7 @@ class StorageSpec:
 class ServiceSpec:
     """The settings of the Kubernetes Service for gateways or observers."""
 
-    RULES: ClassVar = (
+    RULES: ClassVar[tuple[Rule, ...]] = (
         Rule(
             "!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0"
             " || self.type == 'LoadBalancer'",

@@ -62,7 +62,7 @@ def _describe_failure(kind: str, error: KubernetesError) -> str:
         return f"{field} is set, but the cluster has no {kind} v1. Install the Gateway API's CRDs, or remove the field"
     if error.status == 403:
         return (
-            f"the operator may not manage the {kind} of {field}. Set the Helm value rbac.routes to true, or grant it"
-            " get, list, create, patch and delete on that kind"
+            f"the operator may not manage the {kind} of {field}. Set the Helm value rbac.routes to true, or add the"
+            " permissions in docs/operations/operator.md to its role"
         )
     return f"the {kind} of {field} cannot be updated: {error.message}. The operator retries automatically"

@@ -15,6 +15,7 @@ from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod, volume_claim
+from agentworld_operator.plan.routes import build_routes
 from agentworld_operator.plan.sinks import plan_sinks, referenced_objects
 from agentworld_operator.reconcile.apply import covers
 from agentworld_operator.resources.objects import REACHED_HEIGHT, Object, annotation
@@ -39,7 +40,14 @@ TESTED_ELSEWHERE = (
 )
 """Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
-SKIPPED_WHILE_RUNNING = ("governance.threshold", "observers.service.peerPort", "restore", "trust", "updateStrategy")
+SKIPPED_WHILE_RUNNING = (
+    "gateway.tls",
+    "governance.threshold",
+    "observers.service.peerPort",
+    "restore",
+    "trust",
+    "updateStrategy",
+)
 """The fields that the test of a running World skips, for the same reason."""
 
 IMAGE = Image(reference="node:1")
@@ -52,6 +60,7 @@ def objects_of(plan: Topology, *, reached: int = 0) -> list[Object]:
         files.node_config_map(plan, {}, {}, reached=reached),
         services.peers_service(plan),
         services.disruption_budget(plan),
+        *build_routes(plan.world).values(),
         *services.leases(plan, last_term=0),
         *services.network_policies(plan, "operators", sinks=sinks.egress),
         *(implied_manifest(plan.world.metadata, item) for item in plan.implied),

@@ -50,6 +50,21 @@ def test_kubernetes_only_fields_are_listed() -> None:
     ]
 
 
+def test_exposure_fields_are_listed() -> None:
+    ranges = ["10.0.0.0/8"]
+    service = {"type": "LoadBalancer", "loadBalancerSourceRanges": ranges, "externalTrafficPolicy": "Local"}
+    routes = {"ingress": {"host": "a.example"}, "httpRoute": {"parentRefs": [{"name": "edge"}]}}
+    gateway = {"service": {**service, "nodePort": 30080}, "networkPolicyPeers": [], **routes}
+    manifest = world(1, gateway=gateway, observers={"networkPolicyPeers": []})
+    assert paths(unsupported_fields(parse_manifest(manifest))) == [
+        *(f"spec.gateway.service.{name}" for name in gateway["service"]),
+        "spec.gateway.networkPolicyPeers",
+        "spec.gateway.ingress",
+        "spec.gateway.httpRoute",
+        "spec.observers.networkPolicyPeers",
+    ]
+
+
 def test_a_secret_ref_is_reported_with_the_file_that_replaces_it(text_snapshot: SnapshotAssertion) -> None:
     lines = unsupported_fields(parse_manifest(key(secretRef={"name": "mine"})))
     assert paths(lines) == ["spec.secretRef"]
