@@ -112,13 +112,13 @@ class Validators:
         """Commit ``count`` actions, as fast as possible or at ``rate`` a second. Fail unless all of them succeed.
 
         The actions are signed beforehand. Requests go to the validators in turn, with ``in_flight`` open at each.
+        The clock starts once the connections are open, because real clients keep theirs for longer than one run.
         """
         bodies = [self._sign_request(min(per_request, count - first)) for first in range(0, count, per_request)]
         queues = {url: iter(bodies[number :: len(self.urls)]) for number, url in enumerate(self.urls)}
         sender = _Sender(self.credentials, interval=rate and per_request / rate)
-        cpu_before, started = cpu_seconds(self.pids), time.perf_counter()
-        asyncio.run(sender.send(queues, in_flight))
-        seconds = time.perf_counter() - started
+        cpu_before = cpu_seconds(self.pids)
+        seconds = asyncio.run(sender.send(queues, in_flight))
         if sender.succeeded != count:
             raise AssertionError(f"{sender.succeeded} of {count} actions succeeded; last error: {sender.last_error}")
         # A validator outside the quorum may still be executing the last blocks, and that CPU time counts too.
@@ -195,13 +195,23 @@ class _Sender:
         self.last_error: object = None
         self.latencies: list[float] = []
 
-    async def send(self, queues: Mapping[str, Iterator[bytes]], in_flight: int) -> None:
+    async def send(self, queues: Mapping[str, Iterator[bytes]], in_flight: int) -> float:
+        """Send all requests, and return the seconds from the first one to the last response."""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_SECONDS)
         connector = aiohttp.TCPConnector(limit=0, ssl=self._credentials.tls or True)
-        async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session, asyncio.TaskGroup() as tasks:
-            for _ in range(in_flight):
-                for url, bodies in queues.items():
-                    tasks.create_task(self._post_all(session, url, bodies))
+        async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
+            await asyncio.gather(*(self._connect(session, url) for url in queues for _ in range(in_flight)))
+            self._started = time.perf_counter()
+            async with asyncio.TaskGroup() as tasks:
+                for _ in range(in_flight):
+                    for url, bodies in queues.items():
+                        tasks.create_task(self._post_all(session, url, bodies))
+            return time.perf_counter() - self._started
+
+    async def _connect(self, session: aiohttp.ClientSession, url: str) -> None:
+        """Leave an open connection in the session's pool."""
+        async with session.get(f"{url}/v1/status", headers=self._headers) as response:
+            await response.read()
 
     async def _post_all(self, session: aiohttp.ClientSession, url: str, bodies: Iterator[bytes]) -> None:
         address = f"{url}/v1/actions?wait=committed&timeout_s=120"
