@@ -180,7 +180,7 @@ class WorldReconciler:
         # 5. Write the configurations and the key backup, and start, stop and restart the processes.
         has_process_changes = await self._reconcile_processes(observed)
         result = ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
-        if access_plan is None:
+        if access_plan is None or not spec.is_protected:  # the remaining protected nodes already admit everyone
             return result
         conditions = access_conditions(spec, access_plan, self._access_revisions(), now_ms=observed.now_ms)
         return dataclasses.replace(

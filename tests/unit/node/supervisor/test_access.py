@@ -69,7 +69,9 @@ async def test_nodes_restart_one_at_a_time_and_only_when_protection_is_turned_on
     assert not list((tmp_path / "tokens").iterdir())
 
     machine.edit(world(1, gateway={"replicas": 1}))
-    assert (await machine.settle()).access == {}
+    state = await machine.once()
+    assert (state.access, state.settled, policy_of(machine).clients) == ({}, False, None)
+    await machine.settle()
     assert len(machine.fleet.history) == 8
     assert not [name for name in ("access", "tokens", "nodes/aurora-0/internal.json") if (tmp_path / name).exists()]
 
