@@ -334,9 +334,10 @@ def _explain_certificate(url: str, error: ssl.SSLCertVerificationError) -> tuple
         return "has expired", "renew the certificate or the CA that signed it, or correct this machine's clock"
     if code == _NOT_YET_VALID:
         return "is not valid yet", "correct the clock of this machine or of the certificate's issuer"
-    remedy = "for a private CA, set AGENTWORLD_CA_FILE to the file with the CA's certificate"
-    if "/invite/" in url:
-        remedy = f"for a shared world use the whole link that you received, and {remedy}"
+    remedy = (
+        "for a private CA, set AGENTWORLD_CA_FILE to the file with the CA's certificate, and for a shared world, use"
+        " the whole link that you received"
+    )
     return "is not trusted", remedy
 
 
