@@ -109,7 +109,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
     def _decrypt(self, data: bytes, records: list[bytes]) -> bool:
         """Append the plain text of all complete records to ``records``. Return False if the client has ended TLS."""
         self._incoming.write(data)
-        try:
+        with suppress(ssl.SSLWantReadError):  # the rest of the record has not arrived yet
             if not self._is_established:
                 self._tls.do_handshake()
                 self._is_established = True
@@ -119,8 +119,6 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
                 if not record:
                     return False
                 records.append(record)
-        except ssl.SSLWantReadError:
-            pass  # the rest of the record has not arrived yet
         return True
 
     def _refuse_plain_http(self) -> None:
