@@ -38,8 +38,6 @@ from agentworld_core.manifests.fields import (
 
 ACCESS_FILE = "access.json"
 """The name of the file that holds the ``AccessPolicy``."""
-INTERNAL_PORT = 8081
-"""The number of the internal port in a pod."""
 MAX_PEM_CHARACTERS = 128 * 1024
 ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
 """The header with which a proxy lowers the role of a request to ``Read`` or ``Submit``. It can never raise a role."""

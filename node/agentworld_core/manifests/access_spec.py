@@ -10,6 +10,8 @@ from agentworld_core.manifests.delivery_spec import SecretEntry, SecretName
 from agentworld_core.manifests.fields import Rule, choice, duration, integer, items, matching, section
 
 MAX_TOKENS = 64
+INTERNAL_PORT = 8081
+"""The number of the internal port in a pod."""
 
 _token_name = matching(
     "[a-z0-9]([-a-z0-9]*[a-z0-9])?",

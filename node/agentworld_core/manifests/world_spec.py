@@ -7,11 +7,10 @@ import re
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
-from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_peer_id
-from agentworld_core.manifests.access_spec import AccessSpec, TlsSpec
+from agentworld_core.manifests.access_spec import INTERNAL_PORT, AccessSpec, TlsSpec
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
 from agentworld_core.manifests.exposure_spec import (

@@ -18,8 +18,8 @@ from functools import partial
 from pathlib import Path
 
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
-from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
 from agentworld_node.cli.error_handler import guarded

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from agentworld_client.credentials import Endpoint, internal_credentials
 from agentworld_client.util.os_errors import system_refused
-from agentworld_core.access import ACCESS_FILE, INTERNAL_PORT, AccessPolicy
+from agentworld_core.access import ACCESS_FILE, AccessPolicy
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.text_input import parse_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from agentworld_client.credentials import Credentials
 from agentworld_control import conditions as reasons
-from agentworld_core.access import INTERNAL_PORT
 from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources.objects import Object, is_deleting, name_of, uid_of

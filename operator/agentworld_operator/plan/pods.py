@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_core.access import ACCESS_FILE, INTERNAL_PORT
+from agentworld_core.access import ACCESS_FILE
 from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume

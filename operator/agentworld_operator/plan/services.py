@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeGuard
 
-from agentworld_core.access import INTERNAL_PORT
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.world_spec import ObserverServiceSpec, ServiceSpec
 from agentworld_core.membership.directory import is_quorum

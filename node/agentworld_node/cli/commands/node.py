@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from agentworld_core.access import INTERNAL_PORT
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_node.cli.app import app
 from agentworld_node.cli.foreground import DRAIN_VARIABLE, run_node
 

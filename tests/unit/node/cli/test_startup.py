@@ -71,13 +71,26 @@ def test_node_bypasses_the_argument_parser_if_only_config_is_given(
 ) -> None:
     started: list[Any] = []
     monkeypatch.setenv("AGENTWORLD_DRAIN_SECONDS", drain)
-    monkeypatch.setattr(foreground, "run_node", lambda path, drain_seconds: started.append((path, drain_seconds)))
+    monkeypatch.setattr(foreground, "run_node", lambda path, drain_seconds, **_: started.append((path, drain_seconds)))
     if seconds is None:
         assert not foreground.try_run_node_directly(words)
     else:
         with pytest.raises(SystemExit):
             foreground.try_run_node_directly(words)
     assert started == ([] if seconds is None else [(Path("node.json"), seconds)])
+
+
+@pytest.mark.parametrize(("path", "port"), [("access.json", "9000"), ("", "9000"), ("access.json", "0")])
+def test_the_fast_path_never_drops_an_access_file(path: str, port: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[Any] = []
+    monkeypatch.setattr(foreground, "run_node", lambda _config, **options: started.append(options))
+    words = ["node", "--config", "node.json", "--access-file", path, "--internal-port", port]
+    if path and port != "0":
+        with pytest.raises(SystemExit):
+            foreground.try_run_node_directly(words)
+        assert (started[0]["access_file"], started[0]["internal_port"]) == (Path(path), int(port))
+    else:
+        assert not foreground.try_run_node_directly(words)
 
 
 LARGE_AND_SMALL = """
