@@ -7,6 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import Sequence
 from types import TracebackType
+from typing import Any
 
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
@@ -34,11 +35,13 @@ async def commit(client: GatewayClient, actions: Sequence[ActionEnvelope]) -> li
 class Traffic:
     """Submits small batches of actions from a background thread, and waits for each batch.
 
-    ``committed`` holds the ids of the acknowledged actions, and ``refused`` the error messages.
+    ``committed`` holds the ids of the acknowledged actions, and ``refused`` the error messages. ``options`` are
+    passed to GatewayClient.
     """
 
-    def __init__(self, url: str):
+    def __init__(self, url: str, **options: Any):
         self._url = url
+        self._options = {"patience": TIMEOUT_SECONDS, **options}
         self._stop = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._act()), name="traffic")
         self.committed: list[str] = []
@@ -55,7 +58,7 @@ class Traffic:
         self._thread.join()
 
     async def _act(self) -> None:
-        async with GatewayClient(self._url, patience=TIMEOUT_SECONDS) as client:
+        async with GatewayClient(self._url, **self._options) as client:
             agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id=_fresh_name())
             await self._submit(client, agent, "agent.register", {"position": [0, 0]}, 1)
             for turn in range(MAX_ROUNDS):
@@ -75,10 +78,10 @@ class Traffic:
         self.refused += [str(item["error"]) for item in receipts if "error" in item]
 
 
-async def count_in_ledger(url: str) -> Counter[str]:
+async def count_in_ledger(url: str, **options: Any) -> Counter[str]:
     """Return how often each action id occurs in the ledger that a gateway serves."""
     counts: Counter[str] = Counter()
-    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS, **options) as client:
         height = 1
         while bundles := await client.blocks(height):
             for bundle in bundles:
@@ -100,9 +103,9 @@ async def block_gap_before_term(url: str, term: int) -> float:
     raise AssertionError(f"no block has term {term} or a higher one")
 
 
-def assert_each_once(url: str, acknowledged: list[str]) -> None:
+def assert_each_once(url: str, acknowledged: list[str], **options: Any) -> None:
     """Assert that every acknowledged action is in the ledger, and that no action is in it twice."""
-    counts = asyncio.run(count_in_ledger(url))
+    counts = asyncio.run(count_in_ledger(url, **options))
     missing = [action_id for action_id in acknowledged if counts[action_id] == 0]
     assert not missing, f"{len(missing)} of {len(acknowledged)} committed actions are not in the ledger: {missing[:3]}"
     duplicates = [action_id for action_id, count in counts.items() if count > 1]

@@ -1,0 +1,192 @@
+"""TLS, tokens and a closed peer network on Kubernetes: turned on, renewed, rotated and revoked under load."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import http.client
+import json
+import os
+import shlex
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from agentworld_client.util.certificates import describe_certificate
+from agentworld_core.access import token_digest
+from tests.authority import Authority
+from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, TOOL, Namespace, RunningWorld, world
+from tests.e2e.test_faults import wait_for_commit
+from tests.e2e.traffic import Traffic, assert_each_once
+
+BOT, AUDITOR = "token-of-the-bot-0123456789", "token-of-the-auditor-0123456789"
+TOKENS = [
+    {"name": "bot", "role": "Submit", "secretRef": {"name": "bot"}},
+    {"name": "auditor", "role": "Read", "secretRef": {"name": "auditor"}},
+]
+
+
+class Vault(RunningWorld):
+    """A running World with a CA of its own."""
+
+    def __init__(self, namespace: Namespace, directory: Path):
+        super().__init__(namespace, "vault")
+        namespace.apply(world("vault", validators={"replicas": 4}))
+        self.wait_ready()
+        self.plain_url = self.gateway_url()
+        self.url = self.plain_url.replace("http:", "https:")
+        self.host, self.port = str(urlsplit(self.url).hostname), int(urlsplit(self.url).port or 0)
+        self.directory, self.authority, self.ca_file = directory, Authority(), directory / "ca.crt"
+        self.ca_file.write_text(self.authority.pem)
+
+    def write_secret(self, name: str, entries: dict[str, str]) -> None:
+        data = {key: base64.b64encode(value.encode()).decode() for key, value in entries.items()}
+        self.namespace.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
+
+    def read_secret(self, name: str, key: str = "token") -> str:
+        return base64.b64decode(self.namespace.get("secret", name)["data"][key]).decode()
+
+    def issue_certificate(self) -> str:
+        """Store a new certificate in the World's Secret, and return its fingerprint."""
+        certificate = self.authority.issue([self.host])
+        self.write_secret("vault-tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+        return describe_certificate(certificate.chain).fingerprint
+
+    def served_fingerprint(self) -> str:
+        with (
+            socket.create_connection((self.host, self.port), timeout=TIMEOUT_SECONDS) as plain,
+            self.authority.client_context().wrap_socket(plain, server_hostname=self.host) as connection,
+        ):
+            return hashlib.sha256(connection.getpeercert(binary_form=True) or b"").hexdigest()
+
+    def set_tokens(self, *, generation: int, overlap: str = "1h") -> None:
+        team = {"name": "team", "role": "Submit", "generation": generation, "overlap": overlap}
+        gateway = {"tls": {"secretRef": {"name": "vault-tls"}}, "access": {"tokens": [*TOKENS, team]}}
+        self.namespace.patch("aw", "vault", {"gateway": gateway, "network": {"peers": "Members"}})
+
+    def wait_applied(self) -> float:
+        return self.wait(
+            "all nodes enforce the policy",
+            lambda: self.namespace.is_true("aw", "vault", "AccessApplied"),
+            seconds=2 * TIMEOUT_SECONDS,
+        )
+
+    def connect(self, path: str, token: str) -> http.client.HTTPSConnection:
+        """Send a GET request, and return the connection from which the response can be read."""
+        context = self.authority.client_context()
+        connection = http.client.HTTPSConnection(self.host, self.port, context=context, timeout=TIMEOUT_SECONDS)
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
+        return connection
+
+    def status_code(self, token: str, path: str = "/v1/status") -> int:
+        with contextlib.closing(self.connect(path, token)) as connection, connection.getresponse() as response:
+            return response.status
+
+    def plugin(self, *words: str) -> str:
+        """Run ``kubectl agentworld`` with no credentials but the cluster's kubeconfig, and return its output."""
+        kubectl = self.directory / "kubectl"
+        command = shlex.join([TOOL, "--name", self.namespace.cluster.name, "kubectl"])
+        kubectl.write_text(f'#!/bin/sh\nPATH={shlex.quote(os.environ["PATH"])} exec {command} "$@"\n')
+        kubectl.chmod(0o755)
+        environment = {**os.environ, "PATH": f"{self.directory}:{os.environ['PATH']}"}
+        arguments = [Path(sys.executable).with_name("kubectl-agentworld"), words[0], "-n", self.namespace.name]
+        result = subprocess.run([*arguments, *words[1:]], env=environment, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    def public_text(self) -> str:
+        """Return the logs of the operator and the nodes, the events, and all objects except Secrets."""
+        namespace = self.namespace
+        texts = [
+            namespace.cluster.kubectl("-n", SYSTEM, "logs", "deployment/agent-world"),
+            namespace.kubectl("logs", "-l", "agentworld.dev/world=vault", "--tail=-1", "--all-containers"),
+            json.dumps(namespace.find("agentworld,events,pods,deployments,configmaps")),
+        ]
+        return "\n".join(texts)
+
+
+def read_until_cut(stream: http.client.HTTPResponse) -> float:
+    """Read an event stream to its end, and return the monotonic time of that end."""
+    with stream, contextlib.suppress(http.client.IncompleteRead, ConnectionError):
+        while stream.read1():
+            pass
+    return time.monotonic()
+
+
+def test_protection_renewal_rotation_and_revocation_under_load(
+    namespace: Namespace, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    vault = Vault(namespace, tmp_path)
+    vault.write_secret("bot", {"token": f"{BOT}\n"})
+    vault.write_secret("auditor", {"token": AUDITOR})
+    vault.issue_certificate()
+
+    with Traffic(f"{vault.url},{vault.plain_url}", token=BOT, ca_file=vault.ca_file) as patient:
+        wait_for_commit(vault, patient)
+        vault.set_tokens(generation=1)
+        rollout_seconds = vault.wait_applied()
+        vault.wait(
+            "the rollout has ended", lambda: namespace.condition("aw", "vault", "Reconciling")["status"] == "False"
+        )
+        wait_for_commit(vault, patient)
+    assert patient.refused == []
+    assert vault.status["access"]["peers"] == "Members"
+    assert vault.status["endpoints"]["gateway"].startswith("https://")
+    assert [vault.status_code(""), vault.status_code(AUDITOR), vault.status_code(BOT, "/metrics")] == [401, 200, 403]
+
+    pods, old_token = vault.pod_identities(), vault.read_secret("vault-token-team")
+    token_file = tmp_path / "token"
+    token_file.write_text(old_token)
+    # This client never retries, so it reports every failed request.
+    with Traffic(vault.url, token_file=token_file, ca_file=vault.ca_file, patience=0) as strict:
+        wait_for_commit(vault, strict)
+        fingerprint = vault.issue_certificate()
+        renewal_seconds = vault.wait("the new certificate is served", lambda: vault.served_fingerprint() == fingerprint)
+
+        vault.set_tokens(generation=2)
+        vault.wait("the Secret has a new token", lambda: vault.read_secret("vault-token-team") != old_token)
+        new_token = vault.read_secret("vault-token-team")
+        assert [vault.status_code(new_token), vault.status_code(old_token)] == [200, 200]
+        (tmp_path / "new").write_text(new_token)
+        (tmp_path / "new").replace(token_file)
+        wait_for_commit(vault, strict)
+
+        with contextlib.closing(vault.connect("/v1/events", AUDITOR)) as connection, ThreadPoolExecutor(1) as pool:
+            stream = connection.getresponse()
+            assert stream.status == 200
+            assert stream.read1()
+            cut = pool.submit(read_until_cut, stream)
+            vault.write_secret("auditor", {"token": f"replacement-{AUDITOR[::-1]}"})
+            edited = time.monotonic()
+            stream_seconds = cut.result(TIMEOUT_SECONDS) - edited
+        assert vault.status_code(AUDITOR) == 401
+
+        vault.set_tokens(generation=2, overlap="0s")
+        revocation_seconds = vault.wait("the old token is rejected", lambda: vault.status_code(old_token) == 401)
+        wait_for_commit(vault, strict)
+    assert strict.refused == []
+    vault.wait_applied()
+    assert vault.pod_identities() == pods, "no validator has restarted"
+    assert vault.status["access"]["certificate"]["fingerprint"] == fingerprint
+    assert_each_once(vault.url, [*patient.committed, *strict.committed], token=BOT, ca_file=vault.ca_file)
+
+    assert "vault-3" in vault.plugin("status", "vault")
+    vault.wait_reasons("AccessUpdated")
+    text = vault.public_text()
+    secrets = [BOT, AUDITOR, old_token, new_token, vault.read_secret("vault-internal", "key")]
+    assert not [secret for secret in secrets if secret in text or token_digest(secret) in text]
+    assert "PRIVATE KEY" not in text
+    with capsys.disabled():
+        print(
+            f" protected in {rollout_seconds:.0f} s, renewed in {renewal_seconds:.1f} s, revoked in"
+            f" {revocation_seconds:.1f} s by the World and {stream_seconds:.1f} s by a Secret (on an open stream),"
+            f" {len(patient.committed) + len(strict.committed)} actions ",
+            end="",
+        )
