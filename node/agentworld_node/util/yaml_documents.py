@@ -25,8 +25,10 @@ _IS_JSON = re.compile(r'\s*(//|/\*|\{\s*(["}]|//|/\*|\Z)|\[\s*[\[{])')
 _YAML_ONLY_SYNTAX = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
 """Matches ``#`` comments and trailing commas, which YAML allows in JSON. Group 1 matches strings, to skip them."""
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
+_ALIAS_OR_TAG_NAME = re.compile(r"(undefined alias|undefined tag handle|for the tag) .*")
 # Pairs of a pattern in PyYAML's error message and the remedy to suggest.
 _REMEDIES = (
+    ("undefined alias|tag", "quote any string that starts with * or !"),
     ("'`'", "remove the backticks, such as a Markdown code fence"),
     (r"'\\t'", "indent with spaces, not tabs"),
     ("mapping values are not allowed", "quote any string that contains a colon, or correct the indentation"),
@@ -37,8 +39,18 @@ _REMEDIES = (
 def read_documents(data: bytes, *, field: str) -> list[Any]:
     """Parse a YAML or JSON file, and return its non-empty documents.
 
-    Raises InvalidField for invalid input, where possible with the line, the column and a remedy.
+    Raises InvalidField for invalid input, where possible with the line, the column and a remedy. The error quotes
+    no part of a file that may contain a Secret.
     """
+    try:
+        return _parse_documents(data, field=field)
+    except InvalidField as error:
+        if re.search(rb"\bSecret\b", data.replace(b"\0", b"")):  # UTF-16 has a zero byte beside each letter
+            error.value = None
+        raise
+
+
+def _parse_documents(data: bytes, *, field: str) -> list[Any]:
     text = decode_text(data, field=field)
     if _IS_JSON.match(text) and not _SEPARATOR.search(text):
         json_text = _YAML_ONLY_SYNTAX.sub(lambda match: match[1] or " " * len(match[0]), text)
@@ -51,7 +63,9 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
         message = f"is not valid YAML: {position}: the character U+{error.character:04X} is not allowed"
         raise InvalidField(message, field=field, remedy="remove the character") from None
     except yaml.MarkedYAMLError as error:
-        problem, mark = str(error.problem), error.problem_mark or error.context_mark
+        # YAML reads an unquoted token that starts with * or ! as the name of an alias or a tag.
+        problem = _ALIAS_OR_TAG_NAME.sub(r"\1", str(error.problem))
+        mark = error.problem_mark or error.context_mark
         location = f"{format_position(text, mark.index)}: " if mark else ""
         lines = text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []
         remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct the syntax")

@@ -77,3 +77,20 @@ def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, text_s
     # If PyYAML has detected the error, its own description follows the position. Only the remedy is ours then.
     is_from_pyyaml = isinstance(caught.value.__context__, yaml.MarkedYAMLError)
     assert (caught.value.remedy if is_from_pyyaml else str(caught.value)) == text_snapshot
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "kind: Secret\nstringData: {token: *9876543210987654321098}",
+        "kind: Secret\nstringData:\n  token: !9876543210987654321098",
+        "kind: Secret\nstringData:\n  token: !9876543210987654321098!x",
+        "kind: Secret\nstringData: {token: 9876543210987654321098}",
+        '{"kind": "Secret", "stringData": {"token": x9876543210987654321098}}',
+        '{"kind": "Secret", "stringData": {"token": "9876543210987654321098" "other": ""}}',
+    ],
+)
+def test_syntax_error_gives_the_position_but_no_part_of_a_secret(text: str) -> None:
+    with pytest.raises(InvalidField, match=r"line \d+, column \d+") as raised:
+        read_documents(text.encode(), field="secret.yaml")
+    assert "4321" not in f"{raised.value} {raised.value.as_dict()}"
