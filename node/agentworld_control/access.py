@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from agentworld_client.util.certificates import describe_certificate, parse_certificate
 from agentworld_client.util.clock import timestamp
+from agentworld_client.util.secret_files import parse_token
 from agentworld_control import conditions as reasons
 from agentworld_control.access_tokens import (
     TOKEN_KEY,
@@ -23,7 +24,6 @@ from agentworld_control.access_tokens import (
     SecretData,
     TokenPlan,
     is_revoked,
-    parse_token,
     plan_generated_token,
     read_generated_token,
     read_referenced_token,
@@ -125,7 +125,10 @@ def _plan_token(
     token: TokenSpec, inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]
 ) -> TokenPlan:
     if token.secret_ref is not None:
-        return read_referenced_token(token, token.secret_ref, inputs.referenced.get(token.secret_ref.name))
+        name, access = token.secret_ref.name, inputs.spec.gateway.access
+        references = [other.secret_ref for other in (access.tokens if access else ()) if other.secret_ref]
+        is_shared = len({reference.key for reference in references if reference.name == name}) > 1
+        return read_referenced_token(token, token.secret_ref, inputs.referenced.get(name), is_shared=is_shared)
     secret_name, previous = token_secret_name(inputs.world_name, token.name), inputs.previous
     published = [
         grant
@@ -186,7 +189,7 @@ def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tup
 
     data = inputs.referenced.get(name)
     if data is None:
-        return keep_last(reasons.CERTIFICATE_UNUSABLE, "does not exist. Create it with `kubectl create secret tls`")
+        return keep_last(reasons.CERTIFICATE_UNUSABLE, "does not exist. Create it with the entries tls.crt and tls.key")
     if missing := [key for key in ("tls.crt", "tls.key") if not data.get(key)]:
         problem = f"has no {' and no '.join(missing)}. Use a Secret of the type kubernetes.io/tls"
         return keep_last(reasons.CERTIFICATE_UNUSABLE, problem)

@@ -13,8 +13,8 @@ import dataclasses
 import re
 from collections.abc import Callable, Collection, Mapping
 
-from agentworld_client.util import secret_files
 from agentworld_client.util.clock import parse_time, timestamp
+from agentworld_client.util.secret_files import parse_token
 from agentworld_core.access import TokenGrant, token_digest
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.access_spec import TokenSpec
@@ -57,13 +57,14 @@ def token_secret_name(world_name: str, token_name: str) -> str:
     return f"{world_name}-token-{token_name}"
 
 
-def parse_token(entry: bytes) -> str:
-    """Return the token in a Secret entry without a BOM and surrounding whitespace, or an empty string if malformed."""
-    return secret_files.parse_token(entry) or ""
+def read_referenced_token(
+    token: TokenSpec, reference: SecretEntry, data: SecretData | None, *, is_shared: bool
+) -> TokenPlan:
+    """Return the grants of a token in a Secret of the user. Without a valid main value, no value is accepted.
 
-
-def read_referenced_token(token: TokenSpec, reference: SecretEntry, data: SecretData | None) -> TokenPlan:
-    """Return the grants of a token in a Secret of the user. Without a valid main value, no value is accepted."""
+    ``is_shared`` means that the Secret holds several tokens. Its entry ``previous`` could then belong to any of them,
+    so accepting it could give an old Read token the role Submit.
+    """
     plan, place = TokenPlan(spec=token, secret_name=reference.name), f"Secret {reference.name}"
 
     def reject(cause: str) -> TokenPlan:
@@ -77,7 +78,13 @@ def read_referenced_token(token: TokenSpec, reference: SecretEntry, data: Secret
     if not value:
         return reject(f"the entry {reference.key} of {place} is not a token. Use {_FORMAT}")
     previous = parse_token(data.get(PREVIOUS_KEY, b""))
-    if not previous and data.get(PREVIOUS_KEY, b"").strip():
+    if previous and is_shared:
+        problem = (
+            f"token {token.name}: the entry previous of {place} is not accepted, because that Secret holds several"
+            " tokens. Give each token its own Secret, or remove the entry"
+        )
+        plan, previous = dataclasses.replace(plan, problems=(problem,)), None
+    elif not previous and data.get(PREVIOUS_KEY, b"").strip():
         problem = f"token {token.name}: the entry previous of {place} is not accepted. Remove it, or use {_FORMAT}"
         plan = dataclasses.replace(plan, problems=(problem,))
     return dataclasses.replace(plan, grants=tuple(_grant(token, item) for item in (value, previous) if item))

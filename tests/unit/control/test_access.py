@@ -156,6 +156,14 @@ def test_unusable_secret_drops_its_token_and_delays_no_revocation(store: Store, 
     assert "Secret mine" in problem
 
 
+def test_previous_value_in_a_shared_secret_never_gets_the_role_of_the_other_token(store: Store) -> None:
+    writer = {**TEAM, "secretRef": {"name": "mine", "key": "writer"}}
+    store.referenced["mine"] = {"token": b"", "previous": OTHER.encode(), "writer": VALUE.encode()}
+    problems = store.apply(writer, AUDIT).problems
+    assert (store.role_of(VALUE), store.role_of(OTHER)) == ("Submit", None)
+    assert any("Give each token its own Secret" in problem for problem in problems)
+
+
 def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -> None:
     value = store.team()
     store.referenced["mine"] = {"token": value.encode()}
@@ -169,6 +177,7 @@ def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store:
     authority = Authority()
     assert (store.apply(tls=True).policy.tls or ServerCertificate(chain="x")).chain == ""
     assert store.reasons() == ["AsExpected", "CertificateUnusable"]
+    assert "kubectl" not in store.plan.policy.to_json(), "a local world shows the same remedy"
     good = authority.issue()
     for certificate, reason in [
         (good, "AsExpected"),
