@@ -59,7 +59,7 @@ def _without_quotes(text: str) -> str:
     return text[1:-1].strip() if is_quoted else text
 
 
-class WatchedFile:
+class CredentialFile:
     """The parsed content of a small file, which is read again at most once a second.
 
     The constructor raises InvalidField for ``field`` if the file is unusable. If it becomes unusable later, for example
@@ -121,11 +121,11 @@ def _parse_token_file(data: bytes, field: str) -> str:
 
 
 @functools.lru_cache(maxsize=64)  # all clients of a process share one reader per file
-def _watch(path: Path | str, parse: Callable[[bytes, str], str], field: str) -> WatchedFile:
-    return WatchedFile(Path(os.path.expanduser(path)), parse, field=field, now=time.monotonic())
+def _watch(path: Path | str, parse: Callable[[bytes, str], str], field: str) -> CredentialFile:
+    return CredentialFile(Path(os.path.expanduser(path)), parse, field=field, now=time.monotonic())
 
 
-def _environment_token() -> str | WatchedFile:
+def _environment_token() -> str | CredentialFile:
     """Return the token of the environment, the file that holds it, or an empty string."""
     if text := os.environ.get(TOKEN_VARIABLE, "").strip():
         return parse_pasted_token(text, field=TOKEN_VARIABLE)
@@ -166,7 +166,7 @@ class CredentialLookup:
         if token is not None and token_file is not None:
             raise TypeError("pass either token or token_file")
         self._credentials = credentials
-        self._token: str | WatchedFile | None = token and parse_pasted_token(token, field="token")
+        self._token: str | CredentialFile | None = token and parse_pasted_token(token, field="token")
         if token_file is not None:
             self._token = _watch(token_file, _parse_token_file, "token_file")
         self._ca_file = _watch(ca_file, parse_ca_bundle, "ca_file") if ca_file else None
@@ -208,16 +208,16 @@ class CredentialLookup:
             yield Credentials(token=value, tls=tls)
 
     @functools.cached_property
-    def _environment_token(self) -> str | WatchedFile:
+    def _environment_token(self) -> str | CredentialFile:
         return _environment_token()
 
     @functools.cached_property
-    def _environment_ca_file(self) -> WatchedFile | None:
+    def _environment_ca_file(self) -> CredentialFile | None:
         path = os.environ.get(CA_FILE_VARIABLE, "").strip()
         return _watch(path, parse_ca_bundle, CA_FILE_VARIABLE) if path else None
 
 
-def _tokens_in(file: WatchedFile) -> Iterator[str]:
+def _tokens_in(file: CredentialFile) -> Iterator[str]:
     """Yield the token in a file, then a newer one, and then the previous one, without repeating any.
 
     The kubelet may update the client's copy of a Secret a minute before the gateway's. Until then, the gateway accepts

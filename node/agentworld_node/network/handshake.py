@@ -10,22 +10,18 @@ The certificate says nothing about identity, so the nodes bind their Ed25519 key
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import functools
 import hashlib
-import os
 import secrets
 import ssl
-import tempfile
-from collections.abc import Iterator
-from typing import IO, cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from agentworld_client.util.certificates import load_key_pair
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 
@@ -140,11 +136,8 @@ def create_server_context() -> tuple[ssl.SSLContext, bytes]:
     certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).sign(key, None)
     context = _base_context(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0  # a resumed session would not present the certificate that the handshake signs
-    with _secret_file() as (file, path):
-        file.write(certificate.public_bytes(Encoding.PEM))
-        file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-        file.flush()
-        context.load_cert_chain(path)
+    private_key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    load_key_pair(context, certificate.public_bytes(Encoding.PEM) + private_key)
     return context, certificate.public_bytes(Encoding.DER)
 
 
@@ -153,17 +146,3 @@ def _base_context(side: int) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols([ALPN_WITH_ADMISSION, ALPN])
     return context
-
-
-@contextlib.contextmanager
-def _secret_file() -> Iterator[tuple[IO[bytes], str]]:
-    """Yield a temporary file and its path, backed by memory if the platform supports it.
-
-    This is needed because the ssl module can load a private key only from a file.
-    """
-    if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
-        with os.fdopen(os.memfd_create("tls"), "wb") as file:
-            yield file, f"/proc/self/fd/{file.fileno()}"
-    else:
-        with tempfile.NamedTemporaryFile() as named:
-            yield cast("IO[bytes]", named), named.name

@@ -112,7 +112,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
     pod = read_pod_state(name, live, template="spec.gateway.template of the World")
     progress = f"pod {name} is fetching the genesis from spec.join.peers"
     if scope.world.spec.network.peers == "Members":
-        # The pod has a random identity, which a world with a closed peer network does not know.
+        # A world with a closed peer network refuses the pod unless it lists the first validator's peer id.
         target = f"{scope.world.name} -n {scope.world.metadata.namespace}"
         command = f"kubectl agentworld sign {target} --filename {GENESIS_FILE}"
         progress += f" (if these peers admit only members, submit the genesis file with `{command}`)"

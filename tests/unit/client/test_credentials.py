@@ -10,7 +10,7 @@ from aiohttp import web
 
 from agentworld_client import credential_lookup, credentials
 from agentworld_client.agent import commit
-from agentworld_client.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialLookup, WatchedFile
+from agentworld_client.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialFile, CredentialLookup
 from agentworld_client.credentials import Credentials, register_credentials
 from agentworld_client.errors import GatewayError, OutcomeUnknown
 from agentworld_client.exactly_once import error_results, may_be_committed
@@ -108,7 +108,7 @@ def test_a_token_in_place_of_a_path_is_not_repeated(monkeypatch: pytest.MonkeyPa
 def test_a_watched_file_keeps_its_last_valid_content(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "token"
     path.write_text(OLD)
-    file = WatchedFile(path, lambda data, _: data.decode(), field="token_file", now=0)
+    file = CredentialFile(path, lambda data, _: data.decode(), field="token_file", now=0)
     path.unlink()
     assert [file.content(1), file.content(2)] == [OLD, OLD]
     assert len(caplog.records) == 1
