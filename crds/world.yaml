@@ -3487,9 +3487,9 @@ spec:
                               maxLength: 32
                               enum: [Read, Submit]
                             secretRef:
-                              description: Secret entry that holds the token. If the Secret also has the entry previous, that
-                                value is accepted as well, which lets you rotate the token with an overlap. If omitted, a
-                                token is generated and stored in the Secret <world>-token-<name>, under the key token.
+                              description: Secret entry that holds the token. During a rotation, the value in the entry previous
+                                is accepted as well, or in <key>-previous if the key is not token. If omitted, a token is
+                                generated and stored in the Secret <world>-token-<name>, under the key token.
                               type: object
                               required: [name]
                               properties:

@@ -125,10 +125,7 @@ def _plan_token(
     token: TokenSpec, inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]
 ) -> TokenPlan:
     if token.secret_ref is not None:
-        name, access = token.secret_ref.name, inputs.spec.gateway.access
-        references = [other.secret_ref for other in (access.tokens if access else ()) if other.secret_ref]
-        is_shared = len({reference.key for reference in references if reference.name == name}) > 1
-        return read_referenced_token(token, token.secret_ref, inputs.referenced.get(name), is_shared=is_shared)
+        return read_referenced_token(token, token.secret_ref, inputs.referenced.get(token.secret_ref.name))
     secret_name, previous = token_secret_name(inputs.world_name, token.name), inputs.previous
     published = [
         grant

@@ -57,14 +57,17 @@ def token_secret_name(world_name: str, token_name: str) -> str:
     return f"{world_name}-token-{token_name}"
 
 
-def read_referenced_token(
-    token: TokenSpec, reference: SecretEntry, data: SecretData | None, *, is_shared: bool
-) -> TokenPlan:
-    """Return the grants of a token in a Secret of the user. Without a valid main value, no value is accepted.
+def previous_entry(reference: SecretEntry) -> SecretEntry:
+    """Return the entry that may hold the previous value of a token: ``previous``, or ``KEY-previous`` for another key.
 
-    ``is_shared`` means that the Secret holds several tokens. Its entry ``previous`` could then belong to any of them,
-    so accepting it could give an old Read token the role Submit.
+    Each key has its own, because a Secret may hold several tokens, and an old Read token must not get the role Submit.
     """
+    key = PREVIOUS_KEY if reference.key == TOKEN_KEY else f"{reference.key}-{PREVIOUS_KEY}"
+    return SecretEntry(name=reference.name, key=key)
+
+
+def read_referenced_token(token: TokenSpec, reference: SecretEntry, data: SecretData | None) -> TokenPlan:
+    """Return the grants of a token in a Secret of the user. Without a valid main value, no value is accepted."""
     plan, place = TokenPlan(spec=token, secret_name=reference.name), f"Secret {reference.name}"
 
     def reject(cause: str) -> TokenPlan:
@@ -77,15 +80,10 @@ def read_referenced_token(
     value = parse_token(data[reference.key])
     if not value:
         return reject(f"the entry {reference.key} of {place} is not a token. Use {_FORMAT}")
-    previous = parse_token(data.get(PREVIOUS_KEY, b""))
-    if previous and is_shared:
-        problem = (
-            f"token {token.name}: the entry previous of {place} is not accepted, because that Secret holds several"
-            " tokens. Give each token its own Secret, or remove the entry"
-        )
-        plan, previous = dataclasses.replace(plan, problems=(problem,)), None
-    elif not previous and data.get(PREVIOUS_KEY, b"").strip():
-        problem = f"token {token.name}: the entry previous of {place} is not accepted. Remove it, or use {_FORMAT}"
+    old_key = previous_entry(reference).key
+    previous = parse_token(data.get(old_key, b""))
+    if not previous and data.get(old_key, b"").strip():
+        problem = f"token {token.name}: the entry {old_key} of {place} is not accepted. Remove it, or use {_FORMAT}"
         plan = dataclasses.replace(plan, problems=(problem,))
     return dataclasses.replace(plan, grants=tuple(_grant(token, item) for item in (value, previous) if item))
 

@@ -46,8 +46,8 @@ class TokenSpec:
     name: Annotated[str, _token_name]
     #: Role of the token. Read allows reading the whole world. Submit also allows submitting signed actions.
     role: Annotated[str, choice("Read", "Submit")]
-    #: Secret entry that holds the token. If the Secret also has the entry previous, that value is accepted as well,
-    #: which lets you rotate the token with an overlap. If omitted, a token is generated and stored in the Secret
+    #: Secret entry that holds the token. During a rotation, the value in the entry previous is accepted as well, or in
+    #: <key>-previous if the key is not token. If omitted, a token is generated and stored in the Secret
     #: <world>-token-<name>, under the key token.
     secret_ref: SecretEntry | None = None
     #: Increase this number to rotate a generated token. The old value remains valid for the duration of overlap.

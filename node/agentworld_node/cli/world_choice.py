@@ -153,7 +153,7 @@ def store_secrets(choice: WorldChoice) -> list[str]:
     for world in worlds:
         entries = access_entries(world.spec)
         notices += world_files.save_secrets(reading.secrets, world.spec.node_entries, keep=entries)
-        notices += world_files.missing_secrets(entry for entry in entries if entry.key != PREVIOUS_KEY)
+        notices += world_files.missing_secrets(entry for entry in entries if not entry.key.endswith(PREVIOUS_KEY))
     return notices
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 
-from agentworld_control.access_tokens import PREVIOUS_KEY, SecretData
+from agentworld_control.access_tokens import SecretData, previous_entry
 from agentworld_core.access import MAX_PEM_CHARACTERS
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.world_spec import WorldSpec
@@ -26,7 +26,7 @@ def access_entries(spec: WorldSpec) -> list[SecretEntry]:
     entries = [SecretEntry(name=tls.secret_ref.name, key=key) for key in ("tls.crt", "tls.key")] if tls else []
     for token in access.tokens if access else ():
         if token.secret_ref is not None:
-            entries += [token.secret_ref, SecretEntry(name=token.secret_ref.name, key=PREVIOUS_KEY)]
+            entries += [token.secret_ref, previous_entry(token.secret_ref)]
     return entries
 
 

@@ -159,9 +159,12 @@ def test_unusable_secret_drops_its_token_and_delays_no_revocation(store: Store, 
 def test_previous_value_in_a_shared_secret_never_gets_the_role_of_the_other_token(store: Store) -> None:
     writer = {**TEAM, "secretRef": {"name": "mine", "key": "writer"}}
     store.referenced["mine"] = {"token": b"", "previous": OTHER.encode(), "writer": VALUE.encode()}
-    problems = store.apply(writer, AUDIT).problems
-    assert (store.role_of(VALUE), store.role_of(OTHER)) == ("Submit", None)
-    assert any("Give each token its own Secret" in problem for problem in problems)
+    for tokens in ((writer, AUDIT), (writer,)):
+        store.apply(*tokens)
+        assert (store.role_of(VALUE), store.role_of(OTHER)) == ("Submit", None)
+    store.referenced["mine"] = {"writer-previous": OTHER.encode(), "writer": VALUE.encode()}
+    store.apply(writer)
+    assert store.role_of(OTHER) == "Submit"
 
 
 def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -> None:
