@@ -36,9 +36,11 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import check_hash, check_id
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
+from agentworld_node.access_file import AccessFile
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.data_dir import wrong_genesis_error
@@ -175,7 +177,8 @@ class Observer:
 
     def __init__(self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None]):
         self.node = node
-        self.url = f"http://{host_port(node.config.http_host, node.http_port)}"
+        scheme = "http" if node.access is None or node.access.tls is None else "https"
+        self.url = f"{scheme}://{host_port(node.config.http_host, node.http_port)}"
         self._origin = origin
         self._server = server
         self._running = running
@@ -271,6 +274,8 @@ async def observe(
     replay: bool = False,
     network: Network | None = None,
     identity_file: Path | None = None,
+    access_path: Path | None = None,
+    internal_port: int = INTERNAL_PORT,
 ) -> AsyncIterator[Observer]:
     """Run an observer of a world for the duration of the context.
 
@@ -279,7 +284,7 @@ async def observe(
     at the latest snapshot and keeps only recent blocks.
 
     ``identity_file`` is a key file to use as the network identity instead. A world with a closed peer network must list
-    the peer id of that key.
+    the peer id of that key. With ``access_path``, the observer enforces that access file, like a protected node.
     """
     peers = origin.parse_peers()
     async with AsyncExitStack() as stack:
@@ -296,15 +301,22 @@ async def observe(
             replay=replay,
             identity_file=identity_file,
         )
-        identity = NetworkConfig(seed=keys.load(config.identity_file).seed)
-        network = network or TlsNetwork(identity, libp2p=lambda: _may_need_libp2p(genesis))
+        identity = keys.load(config.identity_file)
+        access = access_path and AccessFile(access_path, internal_port=internal_port, identity=identity)
+        network = network or TlsNetwork(NetworkConfig(seed=identity.seed), libp2p=lambda: _may_need_libp2p(genesis))
         stack.push_async_callback(network.stop)
         await network.start()
         network.set_peers(peers)
         if genesis is None:
             genesis = await origin.fetch_genesis(network)
         _write(Path(config.genesis_file), encode(genesis))
-        node = Node(config, network=network, sandbox=WasmSandbox(folder / "native-modules"), executes_all=replay)
+        node = Node(
+            config,
+            network=network,
+            sandbox=WasmSandbox(folder / "native-modules"),
+            executes_all=replay,
+            access_file=access,
+        )
         server, ready = http_server(node), asyncio.Event()
         running = asyncio.create_task(node.run(server, ready=ready.set), name="observer")
         try:

@@ -114,7 +114,7 @@ class Guard:
             token=token.strip() if scheme.lower() == "bearer" else None,
             role_limit=_ROLE_LIMITS[limit] if limit else None,
             is_internal_port=connection.is_internal,
-            is_encrypted=request.secure,
+            is_encrypted=request.get_extra_info("ssl_object") is not None,
         )
 
     def _admit(self, attempt: _Attempt) -> Client:

@@ -216,7 +216,8 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     """Build the temporary observer pod that fetches the genesis of a shared world from ``spec.join.peers``.
 
     It is scheduled according to the gateways' pod template. In a protected World, it has the network identity of the
-    first validator, which is not running yet. Parties with a closed peer network can then list its peer id.
+    first validator, which is not running yet. Parties with a closed peer network can then list its peer id. It also
+    enforces the access policy, because it follows the world for as long as it runs.
     """
     world, join, template = topology.world, topology.world.spec.join, topology.world.spec.gateway.template
     assert join is not None
@@ -226,11 +227,13 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
     # The observer answers only once it has the genesis, so the pod counts as not started until then.
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
-    container["startupProbe"] = _probe("/livez", period=2, failures=150)
+    container["startupProbe"] = _probe("/livez", period=2, failures=150, internal=world.spec.is_protected)
     container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
-    volumes: list[dict[str, Any]] = [{"name": "tmp", "emptyDir": {}}]
+    volumes: list[dict[str, Any]] = [{"name": "tmp", "emptyDir": {}}, *_access_volumes(topology)]
+    if world.spec.is_protected:
+        _protect(container)
     if world.spec.is_protected and topology.members:
-        container["args"] = [*args, f"--identity-file={files.IDENTITY_DIR}/{files.IDENTITY_FILE}"]
+        container["args"].append(f"--identity-file={files.IDENTITY_DIR}/{files.IDENTITY_FILE}")
         container["volumeMounts"].append({"name": "identity", "mountPath": files.IDENTITY_DIR, "readOnly": True})
         volumes.append(_identity_volume(topology, topology.members[0]))
     spec = {"hostname": "genesis", "containers": [container], "volumes": volumes}
@@ -293,12 +296,7 @@ def _node_container(
     args = ["node", "--config", f"{files.CONFIG_DIR}/{config}"]
     ports = {"p2p": topology.world.spec.network.port, "http": files.HTTP_PORT}
     internal = topology.world.spec.is_protected
-    if internal:
-        # These are arguments on purpose. An older image rejects them, instead of running without protection.
-        args += [ACCESS_FILE_OPTION, f"{files.ACCESS_DIR}/{ACCESS_FILE}", "--internal-port", str(INTERNAL_PORT)]
-        ports[INTERNAL_PORT_NAME] = INTERNAL_PORT
-        mounts = [*mounts, {"name": "access", "mountPath": files.ACCESS_DIR, "readOnly": True}]
-    return {
+    container = {
         **_container(topology, image, template, "node", args),
         "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in ports.items()],
         # This puts the end of the log into the pod's status, from which the operator reports why a node crashed.
@@ -310,6 +308,18 @@ def _node_container(
         "readinessProbe": _probe("/readyz", period=3, failures=3, internal=internal),
         "volumeMounts": [*mounts, *_with_prefix(template.volume_mounts)],
     }
+    if internal:
+        _protect(container)
+    return container
+
+
+def _protect(container: dict[str, Any]) -> None:
+    """Add the access file and the internal port to the container of a node."""
+    # These are arguments on purpose. An older image rejects them, instead of running without protection.
+    access_file = f"{files.ACCESS_DIR}/{ACCESS_FILE}"
+    container["args"] += [ACCESS_FILE_OPTION, access_file, "--internal-port", str(INTERNAL_PORT)]
+    container["ports"].append({"name": INTERNAL_PORT_NAME, "containerPort": INTERNAL_PORT, "protocol": "TCP"})
+    container["volumeMounts"].append({"name": "access", "mountPath": files.ACCESS_DIR, "readOnly": True})
 
 
 def _with_prefix(items: Iterable[ExtraVolume | ExtraMount]) -> list[dict[str, Any]]:

@@ -279,7 +279,8 @@ def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object
     world, join = topology.world, topology.world.spec.join
     if join is None or not world.spec.network.network_policy:
         return []
-    ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(HTTP_PORT)]}]
+    port = INTERNAL_PORT if world.spec.is_protected else HTTP_PORT
+    ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(port)]}]
     egress = [_dns_rule(), *_party_egress_rules(join.peers)]
     return [_policy(topology, objects.genesis_pod(world.name), "genesis", ingress=ingress, egress=egress)]
 

@@ -109,7 +109,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
     for policy in services.genesis_policies(scope.topology, settings.own_namespace):
         await applier.ensure(policy)
     live = await applier.create(desired)
-    pod = read_pod_state(name, live, template="spec.gateway.template of the World")
+    pod = scope.backend.with_credentials(read_pod_state(name, live, template="spec.gateway.template of the World"))
     progress = f"pod {name} is fetching the genesis from spec.join.peers"
     if scope.world.spec.network.peers == "Members":
         # A world with a closed peer network refuses the pod unless it lists the first validator's peer id.
@@ -122,7 +122,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
         return f"{progress}, but has not succeeded: {pod.message}"
     elif pod.address:
         try:
-            genesis = await scope.context.nodes(pod.address).genesis()
+            genesis = await scope.context.client_of(pod).genesis()
         except AgentWorldError as error:
             log.debug("pod %s has no genesis yet: %s", name, error)
             return progress

@@ -20,10 +20,14 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, InternalKey, ServerCertificate
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
-from tests.integration.node.cluster_of_nodes import PATIENCE, committed, until
+from agentworld_node.supervisor.ports import free_port
+from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed, until
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant
-from tests.unit.node.material import now_ms, peer_id, registrations
+from tests.unit.node.material import WORLD, now_ms, peer_id, registrations
+
+pytestmark = pytest.mark.integration
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 
@@ -287,6 +291,23 @@ class TestInternalPort:
         await node.apply(internal_key="77" * 32)
         response, _ = await node.request("GET", f"{node.internal_url}/v1/audit", INTERNAL_KEY.token, tls=False)
         assert response.status == 401
+
+
+async def test_an_observer_with_an_access_file_is_guarded(node):
+    client_port, internal_port = free_port(), free_port()
+    origin = ("--world", WORLD, "--genesis-hash", genesis_hash(node.material.genesis))
+    ports = ("--peer", f"127.0.0.1:{node.p2p_port}", "--port", str(client_port), "--internal-port", str(internal_port))
+    observer = await asyncio.create_subprocess_exec(
+        *CLI, "observe", *origin, *ports, "--access-file", node.access_file, stdout=subprocess.DEVNULL
+    )
+    try:
+        credentials, url = internal_credentials(INTERNAL_KEY), f"https://127.0.0.1:{internal_port}"
+        async with GatewayClient(url, credentials=credentials, patience=PATIENCE) as client:
+            assert await client.genesis() == node.material.genesis
+        await assert_routes(node, f"https://127.0.0.1:{client_port}", NO_ROLE)
+    finally:
+        observer.terminate()
+        await observer.wait()
 
 
 async def test_the_rate_limit_counts_per_token_and_not_per_value_or_address(tmp_path):

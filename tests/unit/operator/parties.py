@@ -84,7 +84,7 @@ class PartyNodes(FakeNodes):
         return {**await super().status(address), "members": members}
 
     async def genesis(self, address: str) -> Genesis:
-        if address != "10.9.9.9:8080":
+        if not address.startswith("10.9.9.9:"):
             return await super().genesis(address)
         if self.served is None:
             raise GatewayUnreachable(f"{address} does not answer")

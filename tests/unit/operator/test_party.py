@@ -131,6 +131,19 @@ async def test_protected_party_fetches_the_genesis_with_the_identity_of_its_firs
     assert container["args"][-1] == f"--identity-file={path}"
 
 
+async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy() -> None:
+    harness = await with_card(gateway={"access": {}})
+    genesis = founded(own_card(harness), *map(card, OTHERS))
+    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["ada.example:4100"]})
+    await harness.settle()
+    (container,) = harness.kube.read("Pod", FETCHER)["spec"]["containers"]
+    assert "--access-file" in container["args"]
+    assert container["startupProbe"]["httpGet"]["port"] == "internal"
+    assert "aurora-access" in harness.kube.names("Secret")
+    await pin(harness, genesis)
+    assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
+
+
 async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
+from agentworld_node.cli.access_options import AccessFileOption, InternalPortOption
 from agentworld_node.cli.app import app
 from agentworld_node.cli.foreground import DRAIN_VARIABLE, run_node
 
@@ -37,25 +38,8 @@ def node(
             " remove the node.",
         ),
     ] = 0,
-    access_file: Annotated[
-        Path | None,
-        typer.Option(
-            "--access-file",
-            metavar="FILE",
-            help="The access policy of a world with TLS, tokens or a closed peer network. The operator or `agentworld"
-            " up` writes this file, and the node reloads it while it runs.",
-        ),
-    ] = None,
-    internal_port: Annotated[
-        int,
-        typer.Option(
-            "--internal-port",
-            min=1,
-            max=65_535,
-            metavar="PORT",
-            help="The HTTPS port for probes, metrics and the control plane. It is opened only with --access-file.",
-        ),
-    ] = INTERNAL_PORT,
+    access_file: AccessFileOption = None,
+    internal_port: InternalPortOption = INTERNAL_PORT,
 ) -> None:
     """Run one node of a world, which votes, orders actions, stores blocks or serves clients according to its roles.
 

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
+from agentworld_node.cli.access_options import AccessFileOption, InternalPortOption
 from agentworld_node.cli.app import INTERRUPTED, Answer, app, command
 from agentworld_node.cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
 from agentworld_node.cli.formats import Output, print_json
@@ -70,6 +72,8 @@ async def observe(
     once: Annotated[
         bool, typer.Option("--once", help="Print a report and exit after reaching the latest block.")
     ] = False,
+    access_file: AccessFileOption = None,
+    internal_port: InternalPortOption = INTERNAL_PORT,
     output: OutputOption = Output.table,
 ) -> Answer | None:
     """Follow a world from any machine, trusting only the hash of its genesis.
@@ -89,7 +93,14 @@ async def observe(
     origin = observer.Origin(world_id=world, genesis_hash=trusted_hash, peers=peer, genesis_file=genesis)
     try:
         async with observer.observe(
-            origin, folder=data_folder, http_host=host, http_port=port, replay=replay, identity_file=identity_file
+            origin,
+            folder=data_folder,
+            http_host=host,
+            http_port=port,
+            replay=replay,
+            identity_file=identity_file,
+            access_path=access_file,
+            internal_port=internal_port,
         ) as running:
             if once:
                 report = await running.sync()
