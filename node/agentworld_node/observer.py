@@ -302,7 +302,9 @@ async def observe(
             identity_file=identity_file,
         )
         identity = keys.load(config.identity_file)
-        access = access_path and AccessFile(access_path, internal_port=internal_port, identity=identity)
+        access = None
+        if access_path is not None:
+            access = AccessFile(access_path, internal_port=internal_port, identity=identity)
         network = network or TlsNetwork(NetworkConfig(seed=identity.seed), libp2p=lambda: _may_need_libp2p(genesis))
         stack.push_async_callback(network.stop)
         await network.start()

@@ -99,6 +99,8 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
         yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer_wait)
     for reason, message in _cluster_faults(facts):
         yield true(reasons.DEGRADED, reason, message)
+    if facts.route_problems:
+        yield true(reasons.DEGRADED, reasons.ROUTE_FAILED, ". Also, ".join(facts.route_problems))
     yield from (true(reasons.DEGRADED, item.reason, item.message) for item in select_faults(facts.access_conditions))
 
 
@@ -135,8 +137,6 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
             yield reason, "; ".join(messages)
     if facts.agent_seed_problems:
         yield reasons.AGENT_KEYS_MISSING, f"spec.agentKeySecrets: {'. Also, '.join(facts.agent_seed_problems)}"
-    if facts.route_problems:
-        yield reasons.ROUTE_FAILED, ". Also, ".join(facts.route_problems)
     # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
     # the keys in a bucket evidently depends on them being there.
     restore, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
