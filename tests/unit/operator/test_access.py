@@ -16,6 +16,7 @@ from agentworld_operator.plan.pod_state import is_protected
 from agentworld_operator.reconcile.world import needs_reconcile
 from agentworld_operator.resources.objects import data_of, to_base64
 from tests.authority import Authority
+from tests.unit.operator import buckets
 from tests.unit.operator.harness import START_MS, Harness, running
 
 TEAM = {"name": "team", "role": "Submit"}
@@ -82,6 +83,7 @@ async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> N
     assert isinstance(validator.credentials.tls, NodeIdentityCheck)
 
 
+@pytest.mark.slow
 async def test_protection_is_rolled_on_and_off_one_pod_at_a_time() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", gateway={"access": {"tokens": [TEAM]}}, network={"peers": "Members"})
@@ -252,9 +254,38 @@ async def test_canary_keeps_an_image_without_access_control_from_replacing_a_val
 
 async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key() -> None:
     harness = await protected()
+    token, uid = entry(harness), harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
     remaining = {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
     assert remaining == {"aurora-token-team"}
+    adopt = {"annotations": {"agentworld.dev/adopt": uid}}
+    harness.apply("World", "aurora", adopt, validators={"replicas": 1}, gateway={"access": {"tokens": [TEAM]}})
+    await harness.settle()
+    assert (condition(harness), len(accepting(harness, token))) == (APPLIED, 2)
+
+
+@pytest.mark.real_time  # The object store uses its own threads.
+async def test_world_that_is_restored_from_a_bucket_starts_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+    before, harness, _, _ = await buckets.lost_world()
+    buckets.Buckets(monkeypatch).fill("old", before, ("", 6))
+    buckets.apply(harness, identityRef=buckets.IDENTITY)
+    set_tokens(harness, TEAM)
+    await harness.settle()
+    assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
+    assert accepting(harness, entry(harness)) == sorted(harness.nodes.nodes)
+
+
+@pytest.mark.slow
+async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_client_out() -> None:
+    for writes in range(1, 9):
+        harness = await protected()
+        old = entry(harness)
+        set_tokens(harness, {**TEAM, "generation": 2})
+        harness.kube.kill_at = len(harness.kube.writes) + writes
+        for _ in range(4):
+            await harness.once()
+            assert len(accepting(harness, entry(harness))) == len(accepting(harness, old)) == 2
+        assert entry(harness) != old
 
 
 @pytest.mark.parametrize(
