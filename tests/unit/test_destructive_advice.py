@@ -109,6 +109,7 @@ HARMLESS = (
     "omit --fresh",
     "the world was reset during startup",
     "delete %s %s/%s",  # the operator's log
+    "failed to delete the Secret of the removed token",  # the operator's log
     "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
     "Kubernetes would delete them again",
     "docs/operations/managing-worlds.md for how to delete the old world",

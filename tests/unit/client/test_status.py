@@ -99,6 +99,7 @@ DOCUMENT: dict[str, Any] = {
             "second_block_hash": None,
         }
     ],
+    "access_revision": "9251d7a054647ea4",
     "alerts": {
         "accepted": 9,
         "delivered": 4,
@@ -183,6 +184,7 @@ STATUS = NodeStatus(
             first_block_hash="8" * 64,
         ),
     ),
+    access_revision="9251d7a054647ea4",
     alerts=AlertsState(
         accepted=9,
         delivered=4,
