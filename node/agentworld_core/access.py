@@ -264,8 +264,8 @@ def authorize(client: Client, required: Role) -> None:
 
 
 _INTERNAL_REMEDY = (
-    "use `kubectl agentworld run WORLD -- COMMAND`, or for a local world, run the command on its machine without a"
-    " token and without --gateway"
+    "use `kubectl agentworld run WORLD -- COMMAND` with read access to the Secret WORLD-internal, or for a local world,"
+    " run the command on its machine without a token and without --gateway"
 )
 
 

@@ -97,7 +97,7 @@ class Guard:
                 except AgentWorldError:
                     # The client learns the reason when it reconnects.
                     for connection in list(connections):
-                        connection.reset()
+                        connection.abort()
 
     def _describe(self, request: web.Request, connection: Connection) -> _Attempt:
         # For an unknown path or method, aiohttp's own handler raises 404 or 405, which reveals nothing.

@@ -130,11 +130,12 @@ def parse_error(stderr: str) -> AgentWorldError:
     """Convert the standard error of a failed kubectl call to the matching AgentWorldError."""
     lines = stderr.strip().splitlines() or ["kubectl failed without an error message"]
     message = re.sub(r"^(error: |Error from server( \(\w+\))?: )", "", lines[-1])
+    if "forbidden" in stderr.lower() and "pods/portforward" in stderr:
+        # The role edit would also grant every Secret of the namespace, including the world's keys.
+        rule = '{apiGroups: [""], resources: [pods/portforward], verbs: [create]}'
+        return Unauthorized(message, remedy=f"ask a namespace administrator for a Role with the rule {rule}")
     if "forbidden" in stderr.lower():
-        remedy = (
-            "ask a namespace administrator for the view role,"
-            " or for the edit role if you need to change a World or connect to its nodes"
-        )
+        remedy = "ask a namespace administrator for the view role, or for the edit role if you need to change a World"
         return Unauthorized(message, remedy=remedy)
     if "doesn't have a resource type" in stderr:
         remedy = "install the Helm chart, or select another cluster with --context"

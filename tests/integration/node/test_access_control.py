@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import hashlib
 import json
@@ -182,6 +183,17 @@ class TestTokens:
                 await committed(client, registrations(1, prefix=change)[1])
             await read_until(kept, f"{change}0")
         assert (await node.request("GET", f"{node.url}/v1/status", AUDITORS))[0].status == 401
+
+    async def test_a_revoked_stream_is_closed_without_a_tcp_reset(self, node):
+        """A reset would also end a ``kubectl port-forward``, with all its other connections."""
+        await node.apply(tls=None)
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.http_port)
+        with contextlib.closing(writer):
+            writer.write(f"GET /v1/events HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TEAM}\r\n\r\n".encode())
+            assert b"200 OK" in await reader.readline()
+            await node.apply(tls=None, clients=ClientRules())
+            rest = await asyncio.wait_for(reader.read(), PATIENCE)
+        assert not rest.endswith(b"\r\n0\r\n\r\n"), "the response must not look complete"
 
     async def test_a_damaged_or_missing_file_keeps_the_last_policy(self, node):
         for damage in (lambda: node.access_file.write_text("{}"), node.access_file.unlink):

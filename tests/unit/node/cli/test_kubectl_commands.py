@@ -24,6 +24,7 @@ from agentworld_core.membership.parties import removal_changes
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_node.cli import kubectl_commands, operator_liveness
 from agentworld_node.cli.app import FAILED, NO_ANSWER
+from agentworld_node.cli.kubectl import parse_error
 from tests.unit.node.cli.test_startup import ROOT, python
 from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties
@@ -422,3 +423,9 @@ async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: 
     shown = (await asyncio.to_thread(cluster.invoke, "status")).output
     assert all(words in shown for words in ("party of commons", "validators 3/4"))
     assert ["bob-0", "Away"] in [line.split()[:2] for line in shown.splitlines()]
+
+
+def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role() -> None:
+    error = parse_error('error: pods "aurora-0" is forbidden: User "ada" cannot create resource "pods/portforward"')
+    assert "resources: [pods/portforward]" in error.remedy
+    assert "edit" not in error.remedy
