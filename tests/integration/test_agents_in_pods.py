@@ -45,8 +45,9 @@ async def test_one_seed_serves_all_clients_and_mcp_follows_its_token_files(tmp_p
             url = served.pop("url")
             assert url.startswith("http://127.0.0.2:")
             assert served == {"token_files": {"ada": str(tokens / "ada")}}
-            async with aiohttp.ClientSession(headers={"Host": "pod"}) as http:
-                assert (await http.get(url.replace("/mcp", "/healthz"))).status == 200
+            health_url = url.replace("/mcp", "/healthz")
+            async with aiohttp.ClientSession(headers={"Host": "pod"}) as http, http.get(health_url) as answer:
+                assert answer.status == 200
             assert await refusal(url, OLD_TOKEN, Host="models:8000") is None
             assert await refusal(url, OLD_TOKEN, Host="other:8000") == 421
             assert await refusal(url, OLD_TOKEN, Origin="http://other") == 403
