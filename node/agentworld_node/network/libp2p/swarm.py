@@ -70,7 +70,7 @@ class _Upgrader(TransportUpgrader):
     """A connection upgrader that refuses the peers that are not admitted, and can also dial ``ANY_PEER``.
 
     A peer is refused after it has proved its id and before the connection has a multiplexer. It can therefore open no
-    stream for any protocol, including those that libp2p serves by itself, such as identify and Kademlia.
+    stream for any protocol, including the built-in protocols of libp2p, such as identify and Kademlia.
 
     libp2p refuses to dial without a peer id, although the Noise handshake does not need one.
     """
