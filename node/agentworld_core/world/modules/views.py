@@ -1,0 +1,79 @@
+"""Call a module's view, the read-only function that returns the observation of one agent.
+
+A view is not part of any block, so it needs no protocol version and no export of its own. The module's ordinary entry
+receives the synthetic event ``module.view``, and returns the observation as ``result``. No module can emit that event,
+because its namespace is reserved for the kernel.
+"""
+
+from __future__ import annotations
+
+from agentworld_core.codec import Value, decode_value
+from agentworld_core.errors import MalformedEncoding
+from agentworld_core.world.modules.loading import load_module
+from agentworld_core.world.modules.manifest import POST_EVENT, SYSTEM_LIMITS, ModuleManifest
+from agentworld_core.world.modules.output import Trigger, encode_input
+from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox, SandboxFault
+from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.modules.state_records import ModuleStateRecord
+from agentworld_core.world.state import StateDraft, read_meta
+from agentworld_core.world.tree import Tree
+
+VIEW_EVENT = "module.view"
+MAX_VIEW_FUEL = SYSTEM_LIMITS.max_gas
+"""The fuel limit of a view. A world's higher limit does not apply, because any player can ask for views."""
+MAX_VIEW_BYTES = 64 * 1024
+_LOAD_ATTEMPTS = 8
+
+
+def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: str) -> Value:
+    """Return the observation that a module's view computes for an agent from the state ``tree``.
+
+    Raises CallFailed if the view fails. Its text may quote secrets, so it must not be shown to a player.
+    """
+    meta, record = read_meta(tree), ModuleStateRecord.read(tree, module.module_id)
+    event: dict[str, Value] = {
+        "event_id": 0,
+        "tick": meta.tick,
+        "caused_by": "",
+        "kind": VIEW_EVENT,
+        "payload": {"agent_id": agent_id},
+    }
+    call = ModuleCall(
+        artifact=module.wasm_hash,
+        entry=module.entry,
+        input=encode_input(
+            module,
+            [Trigger(noun="event", id="0", kinds=(VIEW_EVENT,), document=event, caused_by="")],
+            stage=POST_EVENT,
+            clock=(meta.tick, meta.time_ms),
+            manifest_hash="",
+            state=b"" if record is None else record.state,
+            seed=b"",
+        ),
+        limits=CallLimits(
+            fuel=min(module.limits.max_gas, MAX_VIEW_FUEL),
+            memory_bytes=module.limits.max_mem_bytes,
+            output_bytes=MAX_VIEW_BYTES,
+        ),
+        world=StateReader(StateDraft(tree)),
+    )
+    for _ in range(_LOAD_ATTEMPTS):
+        load_module(tree, sandbox, module)
+        try:
+            output = sandbox.call(call).output
+        except KeyError:  # the sandbox is shared, and has evicted the code since it was loaded
+            continue
+        return _parse_result(output)
+    raise SandboxFault("the sandbox lost the module's code after loading it", field="artifact", value=module.wasm_hash)
+
+
+def _parse_result(output: bytes) -> Value:
+    if len(output) > MAX_VIEW_BYTES:
+        raise CallFailed("output_too_large", f"a view has at most {MAX_VIEW_BYTES} bytes")
+    try:
+        fields = decode_value(output, limit=MAX_VIEW_BYTES)
+    except MalformedEncoding as error:
+        raise CallFailed("invalid_output", "the output is not deterministic CBOR") from error
+    if not isinstance(fields, dict) or fields.keys() != {"result"}:
+        raise CallFailed("invalid_output", "the output of a view must be a map with only the key result")
+    return fields["result"]
