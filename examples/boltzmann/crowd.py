@@ -9,7 +9,7 @@ AGENTS = 100
 SIDE = 10
 DIRECTIONS = [(-1, -1), (-1, 0), (-1, 1), (0, -1), (0, 1), (1, -1), (1, 0), (1, 1)]
 
-start({"cell": [], "wealth": [1] * AGENTS})
+start({"cell": [], "wealth": []})
 
 
 def neighbors(cell):
@@ -23,6 +23,7 @@ def step(state):
     """Move each agent to a neighboring cell, where it gives a coin to somebody else."""
     if not state["cell"]:  # only a rule can draw random numbers, so the first step places the agents
         state["cell"] = [chance(SIDE * SIDE) - 1 for _ in range(AGENTS)]
+        state["wealth"] = [1] * AGENTS
     cell, wealth = state["cell"], state["wealth"]
     grid = [[] for _ in range(SIDE * SIDE)]
     for agent, place in enumerate(cell):
