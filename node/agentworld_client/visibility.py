@@ -28,10 +28,12 @@ from agentworld_core.world.modules.views import call_view
 from agentworld_core.world.state import CELL_BITS, AgentCount, AgentRecord, Meta, NearRecord
 from agentworld_core.world.tree import Tree
 
-__all__ = ["PlayerState", "audience_of", "visible_description", "visible_events", "visible_receipt"]
+__all__ = ["PlayerState", "audience_of", "table_names", "visible_description", "visible_events", "visible_receipt"]
 
 SEAL_PREFIX = "record-"
 """The start of the id of an object that stores the hash of a transcript. Recording must not change what agents see."""
+SEAL_TABLE = "seals"
+"""An unlisted table. A recording program reads its agent's own seal from it, with the object's id as the prefix."""
 NEAREST_AGENTS = 8
 MAX_SCANNED_ENTRIES = 4096
 """The number of state entries that one request for rows examines, including the hidden ones that it skips."""
@@ -144,6 +146,33 @@ def visible_description(description: Mapping[str, Any]) -> dict[str, Any]:
     return {"actions": description["actions"], "modules": modules}
 
 
+def table_names(description: Mapping[str, Any]) -> list[str]:
+    """Return the names of the tables that players can read, given the full or the visible description of a world."""
+    return [*_table_prefixes(description["modules"], "")]
+
+
+def _table_prefixes(modules: Mapping[str, Mapping[str, Any]], agent_id: str) -> dict[str, str]:
+    """Return the state key prefix of each table that an agent can read, by table name."""
+    shared = {} if _hides_others(modules) else {"agents": "agent/", "objects": "object/"}
+    return {**shared, "mail": f"mail/{agent_id}/", **_module_table_prefixes(modules)}
+
+
+def _module_table_prefixes(modules: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+    """Return the state key prefix of each table that a module declares. Other tables are hidden from players."""
+    return {
+        f"{module_id}.{table}": f"row/{module_id}/{table}/"
+        for module_id, module in modules.items()
+        for table in (module["rows"] if isinstance(module.get("rows"), list) else ())
+        # A table named "hands/ada" would make the rows under that prefix of a private table readable.
+        if isinstance(table, str) and "/" not in table
+    }
+
+
+def _hides_others(modules: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Return whether other agents' positions and objects are hidden. They would defeat a view's fog of war."""
+    return any(module.get("view") for module in modules.values())
+
+
 class StateEntries(Protocol):
     """The part of ``Tree`` that ``PlayerState`` reads."""
 
@@ -166,8 +195,7 @@ class PlayerState:
         self._tree = tree
         self._modules: Mapping[str, Mapping[str, Any]] = description["modules"]
         self._run_view = run_view
-        # Rules with a view decide what an agent observes. The built-in map would otherwise defeat a fog of war.
-        self._hides_others = any(module.get("view") for module in self._modules.values())
+        self._hides_others = _hides_others(self._modules)
         self.failures: dict[str, str] = {}
 
     @classmethod
@@ -199,7 +227,9 @@ class PlayerState:
             except CallFailed as error:
                 failed_views.append(module_id)
                 self.failures[module_id] = " ".join(f"{error.reason_code}: {error.text or error.message}".split())
-        own_rows = {name: self._value(prefix + agent_id) for name, prefix in self._module_tables().items()}
+        own_rows = {
+            name: self._value(prefix + agent_id) for name, prefix in _module_table_prefixes(self._modules).items()
+        }
         resources = f"resource/{agent_id}/"
         return {
             "agent": agent_id,
@@ -212,7 +242,7 @@ class PlayerState:
             "failed_views": failed_views,
             "states": {module_id: state for module_id, state in states.items() if state is not None},
             "rows": {name: document(row) for name, row in own_rows.items() if row is not None},
-            "tables": [*self._tables(agent_id)],
+            "tables": [*_table_prefixes(self._modules, agent_id)],
             "others": None if agent is None or self._hides_others else self._describe_others(agent_id, agent),
         }
 
@@ -223,7 +253,10 @@ class PlayerState:
         NotFound for an unknown agent, and for a table that the agent cannot read.
         """
         self._find_agent(agent_id)
-        tables = self._tables(agent_id)
+        if table == SEAL_TABLE:
+            seal = self._value(f"object/{prefix}") if prefix.startswith(SEAL_PREFIX) else None
+            return {"rows": {prefix: document(seal)} if seal and seal["owner"] == agent_id else {}, "more": False}
+        tables = _table_prefixes(self._modules, agent_id)
         if table not in tables:
             remedy = f"choose one of {', '.join(tables)}"
             raise NotFound("is not a table that players can read", field="table", value=table, remedy=remedy)
@@ -248,21 +281,6 @@ class PlayerState:
         if table == "objects" and key.startswith(SEAL_PREFIX):
             return None
         return value
-
-    def _tables(self, agent_id: str) -> dict[str, str]:
-        """Return the state key prefix of each table that an agent can read, by table name."""
-        shared = {} if self._hides_others else {"agents": "agent/", "objects": "object/"}
-        return {**shared, "mail": f"mail/{agent_id}/", **self._module_tables()}
-
-    def _module_tables(self) -> dict[str, str]:
-        """Return the state key prefix of each table that a module declares. Other tables are hidden from players."""
-        return {
-            f"{module_id}.{table}": f"row/{module_id}/{table}/"
-            for module_id, module in self._modules.items()
-            for table in (module["rows"] if isinstance(module.get("rows"), list) else ())
-            # A table named "hands/ada" would make the rows under that prefix of a private table readable.
-            if isinstance(table, str) and "/" not in table
-        }
 
     def _is_private(self, name: str) -> bool:
         module_id, _, table = name.partition(".")

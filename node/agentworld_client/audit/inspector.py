@@ -12,11 +12,12 @@ from itertools import islice
 from typing import Any
 
 from agentworld_client.audit.checkpoint import fetch_directories, is_missing, prove_genesis
-from agentworld_client.audit.history import state_at
+from agentworld_client.audit.history import chain_at, state_at, walk
 from agentworld_client.errors import GatewayError, VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
 from agentworld_client.source import WorldSource
+from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.codec import decode, decode_value
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.ids import check_hash, is_hash
@@ -27,6 +28,7 @@ from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, load_manifest
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest
+from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import MAX_KEY_BYTES, StateProof, Tree, verify_proof
 
 __all__ = ["RECEIPTS_LIMIT", "Inspector", "check_trusted"]
@@ -90,6 +92,28 @@ class Inspector:
             "value_cbor": data.hex(),
             "proof": proof,
         }
+
+    async def view(
+        self, agent_id: str, sandbox: Sandbox, *, height: int | None = None, events_from: int | None = None
+    ) -> dict[str, Any]:
+        """Recompute the observation of an agent after block ``height`` (default: the latest), from verified state.
+
+        The result has the fields of the agent's view, and ``errors`` with the reason for each failed view. With
+        ``events_from``, ``events`` lists the events that the agent could see from that height on. Raises NotFound if
+        the agent had not registered by then.
+        """
+        state_height, tree, proof = await self._rebuild_state(height)
+        state = PlayerState.of(tree, sandbox)
+        result = state.view(agent_id) | {"errors": state.failures, "proof": proof}
+        if events_from is not None:
+            if events_from > state_height:
+                raise InvalidField(f"must be at most the height, {state_height}", field="from", value=events_from)
+            result["events"] = []
+            chain = await chain_at(self._source, self._genesis, max(events_from - 1, 0))
+            async for step in walk(self._source, chain, state_height):
+                outcomes = [{"id": item.action_id, "actor": item.actor_id} for item in step.bundle.batch.actions]
+                result["events"] += visible_events({"outcomes": outcomes, "events": document(step.events)}, agent_id)
+        return result
 
     async def entries(
         self, prefix: str, *, after: str = "", most: int = 10_000, height: int | None = None

@@ -10,6 +10,7 @@ import typer
 from rich.markup import escape
 
 from agentworld_client.audit.inspector import Inspector
+from agentworld_client.events import Event
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ids import check_id
@@ -19,6 +20,7 @@ from agentworld_node.cli.json_values import HEX, render
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_node.cli.output import console, print_pairs, print_rows, value_text
 from agentworld_node.cli.suggestions import format_command
+from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.cli.world_sources import open_source
 
 inspect_app = command_group(
@@ -165,6 +167,45 @@ async def agent(
     key = f"agent/{check_id(agent_id, field='id')}"
     with _label_not_found(f"agent {agent_id}"):
         return await _state_value_answer(source or gateway, genesis_hash, key, height)
+
+
+@command(inspect_app)
+async def view(
+    agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's ID.")],
+    events_from: Annotated[
+        int | None,
+        typer.Option("--from", min=1, help="Also list the events that the agent could see from this height on."),
+    ] = None,
+    genesis_hash: GenesisHash = None,
+    height: Height = None,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Recompute the view that an agent had as a player.
+
+    This runs the views of the world's modules on verified state. It needs an archive, a data directory or read access
+    to a node.
+
+    Examples:
+        agentworld inspect view ada --source game.tar --height 12
+        agentworld inspect view ada --source game.tar --from 1 -o json
+    """
+    check_id(agent_id, field="id")
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
+        document = await inspector.view(agent_id, new_sandbox(), height=height, events_from=events_from)
+
+    def print_text() -> None:
+        labels = {"views": "view of", "errors": "failed view of", "states": "state of", "rows": "own row in"}
+        pairs = [(name, document[name]) for name in ("active", "position", "resources", "others") if document[name]]
+        pairs += [(f"{label} {name}", item) for part, label in labels.items() for name, item in document[part].items()]
+        title = f"View of {agent_id} after block {document['height']}"
+        print_pairs(title, [(name, _format_value(value)) for name, value in pairs])
+        if "events" in document:
+            events = map(Event.from_json, document["events"])
+            rows = [(event.height, event.name, _format_value(event.data)) for event in events]
+            print_rows(["Height", "Event", "Fields"], rows, empty="no events")
+
+    return _answer_with_proof(document, print_text)
 
 
 @command(inspect_app)
