@@ -42,7 +42,7 @@ class Result:
 
 
 def describe_machine() -> str:
-    """Return the hardware and the software versions. Results share a table only if this text is equal."""
+    """Return the hardware and the software versions. See ``publish`` for the results that share a table."""
     models = re.findall(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
     version = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"]
     return (
@@ -109,11 +109,14 @@ def format_row(result: Result) -> str:
 
 
 def publish(results: Sequence[Result], machine: str, *, subjects: Sequence[str], root: Path) -> None:
-    """Replace the rows of the results' subjects in the table, and drop all rows that come from another machine."""
-    caption = f"Measured on {machine}."
+    """Replace the rows of the results' subjects in the table, and drop all rows that come from another machine.
+
+    A patch release of Python does not make another machine. The caption therefore names only the minor version.
+    """
+    caption = _without_python_patch(f"Measured on {machine}.")
     old_table = read_generated(root / PAGE)
     old_rows = [line for line in old_table.splitlines() if line.startswith("| `") and NOT_MEASURED not in line]
-    if old_rows and not old_table.startswith(caption):
+    if old_rows and not _without_python_patch(old_table).startswith(caption):
         print(f"bench: dropping all rows of {PAGE} that were {old_table.splitlines()[0].replace('M', 'm', 1)}")
         old_rows = []
     rows = []
@@ -124,6 +127,10 @@ def publish(results: Sequence[Result], machine: str, *, subjects: Sequence[str],
     table = "\n".join([caption, "", HEADER, *rows])
     _write_generated(root / PAGE, table)
     _write_generated(root / README, select_headlines(table))
+
+
+def _without_python_patch(text: str) -> str:
+    return re.sub(r"(Python \d+\.\d+)\.[\w+]+", r"\1", text)
 
 
 def select_headlines(table: str) -> str:

@@ -9,7 +9,19 @@ import pytest
 
 from tests.bench import __main__ as bench
 from tests.bench.cometbft_peer import parse_send_time
-from tests.bench.report import BEGIN, END, PAGE, README, ROOT, Result, publish, read_generated, select_headlines
+from tests.bench.report import (
+    BEGIN,
+    END,
+    HEADER,
+    PAGE,
+    README,
+    ROOT,
+    Result,
+    format_row,
+    publish,
+    read_generated,
+    select_headlines,
+)
 
 TOWN = Result(id="town", case="CPU", ours=0.5, unit="cores", headline=True)
 MEMORY = Result(id="memory", case="at the start", ours=200, unit="MiB")
@@ -51,6 +63,15 @@ def test_rows_from_another_machine_are_dropped(root: Path, capsys: pytest.Captur
     assert "| `town` | not measured" in table
     assert "cores" not in table + read_generated(root / README)
     assert "machine A" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("python", "is_kept"), [("3.11.7", True), ("3.11.0rc1", True), ("3.12.2", False)])
+def test_rows_survive_another_patch_release_of_python(root: Path, python: str, is_kept: bool) -> None:
+    old_table = f"Measured on a laptop, Python 3.11.2, agent-world 0.2.0.\n\n{HEADER}\n{format_row(TOWN)}"
+    (root / PAGE).write_text(f"{BEGIN}\n\n{old_table}\n\n{END}\n")
+    table = table_after(root, MEMORY, f"a laptop, Python {python}, agent-world 0.2.0")
+    assert (format_row(TOWN) in table) == is_kept
+    assert table.startswith(f"Measured on a laptop, Python {python[:4]}, agent-world 0.2.0.")
 
 
 def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
