@@ -104,7 +104,10 @@ class Inspector:
         """
         state_height, tree, proof = await self._rebuild_state(height)
         state = PlayerState.of(tree, sandbox)
-        result = state.view(agent_id) | {"errors": state.failures, "proof": proof}
+        try:
+            result = state.view(agent_id) | {"errors": state.failures, "proof": proof}
+        except NotFound as error:
+            raise NotFound(f"had not registered by height {state_height}", field="agent", value=agent_id) from error
         if events_from is not None:
             if events_from > state_height:
                 raise InvalidField(f"must be at most the height, {state_height}", field="from", value=events_from)

@@ -1,0 +1,138 @@
+"""Werewolf: a few players are secretly werewolves, and the others must find them.
+
+Join the game. When it is full, every player gets a secret role: werewolf, seer or villager. Werewolves know each other.
+
+At night, each werewolf votes for a victim, and the seer inspects one player and learns whether it is a werewolf. By
+day, all living players discuss and vote, and the player with the most votes is eliminated. Chance breaks a tie. A phase
+ends when everyone has chosen, or when its time is up. The role of an eliminated player becomes public.
+
+The village wins when all werewolves are eliminated. The werewolves win when they are at least half of the living.
+"""
+
+from typing import Annotated
+
+from agentworld import choice, emit, every_beat, on, refuse, rows, shuffle, start, view
+
+PLAYERS = 7
+WEREWOLVES = 2
+PHASE_BEATS = 120
+
+start({"phase": "joining", "round": 0, "beats_left": 0, "living": [], "revealed": {}, "winner": None})
+roles = rows("roles", private=True)
+choices = rows("choices", private=True)
+inspected = rows("inspected", private=True)
+
+Text = Annotated[str, range(1, 501)]
+
+
+@view
+def see(game, agent):
+    """Return the public facts of the game, and the secrets that the agent's role knows."""
+    role = roles.get(agent)
+    observation = {**game, "my_role": role, "my_choice": choices.get(agent)}
+    if role == "werewolf":
+        observation["werewolves"] = players_with("werewolf")
+    if role == "seer":
+        observation["is_werewolf"] = inspected.get(agent, {})
+    return observation
+
+
+@on("werewolf.join")
+def join(game, action):
+    """Join the game. It starts when it is full."""
+    if game["phase"] != "joining" or action.actor in game["living"]:
+        refuse("you have joined already, or the game has started")
+    game["living"].append(action.actor)
+    if len(game["living"]) == PLAYERS:
+        deck = ["werewolf"] * WEREWOLVES + ["seer"] + ["villager"] * (PLAYERS - WEREWOLVES - 1)
+        shuffle(deck)
+        for player in game["living"]:
+            roles[player] = deck.pop()
+        begin(game, "night")
+
+
+@on("werewolf.choose")
+def choose(game, action, player: Annotated[str, "a living player"]):
+    """By day, vote to eliminate a player. At night, choose a victim as a werewolf, or inspect a player as the seer."""
+    # A refusal is shown to the actor, so it may depend only on public facts and on the actor's own role.
+    check_living(game, action.actor)
+    if player not in game["living"]:
+        refuse(f"choose one of the living players: {', '.join(game['living'])}")
+    if action.actor in choices:
+        refuse("you have already chosen in this phase")
+    # Villagers choose at night too, without effect. Otherwise the players who act at night would give their roles away.
+    choices[action.actor] = player
+    if len(choices) == len(game["living"]):
+        end_phase(game)
+
+
+@on("werewolf.say")
+def say(game, action, text: Text):
+    """Say something to all players."""
+    check_living(game, action.actor)
+    emit("werewolf.said", by=action.actor, text=text)
+
+
+@on("werewolf.whisper")
+def whisper(game, action, text: Text):
+    """Say something to the werewolves only. You must be a werewolf."""
+    check_living(game, action.actor)
+    if roles[action.actor] != "werewolf":
+        refuse("only werewolves can whisper")
+    emit("werewolf.whispered", to=players_with("werewolf"), by=action.actor, text=text)
+
+
+@every_beat()
+def count_down(game):
+    """End a phase whose time is up, without the players who have not chosen."""
+    if game["phase"] in ("night", "day"):
+        game["beats_left"] -= 1
+        if not game["beats_left"]:
+            end_phase(game)
+
+
+def check_living(game, agent):
+    """Refuse the action unless the agent is a living player of a running game."""
+    if game["phase"] not in ("night", "day") or agent not in game["living"]:
+        refuse("only living players can do this, while the game is running")
+
+
+def players_with(wanted):
+    """Return the living and eliminated players who have a role."""
+    return [player for player, role in roles.items() if role == wanted]
+
+
+def begin(game, phase):
+    """Start a night or a day."""
+    game.update(phase=phase, beats_left=PHASE_BEATS, round=game["round"] + (phase == "night"))
+    emit("werewolf.phase", phase=phase, round=game["round"])
+
+
+def end_phase(game):
+    """Carry out the players' choices, and then start the next phase or end the game."""
+    votes = choices.copy()
+    choices.clear()
+    if game["phase"] == "night":
+        for seer in players_with("seer"):
+            if seer in votes:
+                inspected.setdefault(seer, {})[votes[seer]] = roles[votes[seer]] == "werewolf"
+        votes = {voter: target for voter, target in votes.items() if roles[voter] == "werewolf"}
+    else:
+        emit("werewolf.voted", votes=votes)
+    if votes:
+        eliminate(game, list(votes.values()))
+    werewolves = sum(roles[player] == "werewolf" for player in game["living"])
+    if werewolves and 2 * werewolves < len(game["living"]):
+        begin(game, "day" if game["phase"] == "night" else "night")
+    else:
+        game.update(phase="over", winner="werewolves" if werewolves else "village", revealed=roles.copy())
+        emit("werewolf.over", winner=game["winner"])
+
+
+def eliminate(game, targets):
+    """Eliminate the player who was chosen most often, and reveal its role."""
+    most_votes = max(targets.count(target) for target in targets)
+    victim = choice(sorted({target for target in targets if targets.count(target) == most_votes}))
+    game["living"].remove(victim)
+    game["revealed"][victim] = roles[victim]
+    emit("werewolf.eliminated", player=victim, role=roles[victim])

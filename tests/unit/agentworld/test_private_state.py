@@ -1,0 +1,315 @@
+"""Private tables, private events and views: what a player sees, in a built module and in a native run."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld.world import RuleFailed, World
+from agentworld_client.description import description_of
+from agentworld_client.json_format import events_document, receipt_document
+from agentworld_client.visibility import (
+    MAX_SCANNED_ENTRIES,
+    PlayerState,
+    audience_of,
+    visible_description,
+    visible_events,
+    visible_receipt,
+)
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.world.events import _APPLY
+from agentworld_node.cli.app import app
+
+GUIDE = (Path(__file__).parents[3] / "docs/guides/private-state.md").read_text(encoding="utf-8")
+HASH = re.compile("[0-9a-f]{64}")
+
+VAULT = """
+CODE = "open-sesame"
+start({"code": CODE, "mode": "plain"})
+hands = rows("hands", private=True)
+scores = rows("scores")
+
+@view
+def see(state, agent):
+    mode = state["mode"]
+    if mode == "state":
+        state["code"] = ""
+    elif mode == "row":
+        scores[agent] = 1
+    elif mode == "emit":
+        emit("vault.seen")
+    elif mode == "remove":
+        remove(agent)
+    elif mode == "chance":
+        return chance(6)
+    elif mode == "error":
+        raise ValueError(state["code"])
+    return {"hand": hands.get(agent), "hands": len(hands)}
+
+@on("vault.mode")
+def set_mode(state, action, mode: str):
+    state["mode"] = mode
+
+@on("vault.deal")
+def deal(state, action, player: str, card: str):
+    hands[player] = card
+    scores[player] = 0
+    emit("vault.dealt", to=(player,), card=card)
+    emit("vault.counted", hands=len(hands))
+
+@on("vault.tell")
+def tell(state, action):
+    emit("vault.told", to=action.payload["to"])
+
+@on("vault.crash")
+def crash(state, action):
+    return {}[hands["bob"]]
+
+@on("vault.declare")
+def declare(state, action, table: str):
+    return len(rows(table, private=True))
+"""
+OPEN = """
+start({"count": 0})
+
+@on("open.tell")
+def tell(state, action):
+    state["count"] += 1
+    emit("open.told", to=action.payload["to"])
+"""
+
+
+def save(folder, name, source):
+    path = folder / f"{name}.py"
+    path.write_text("from agentworld import *\n" + source, encoding="utf-8")
+    return path
+
+
+def player_state(world):
+    return PlayerState.of(world._chain.state.tree, world._chain.state.sandbox)
+
+
+def events_for(world, agent):
+    return [event for block in world._chain.blocks for event in visible_events(events_document(*block), agent)]
+
+
+def everything_for(world, agent):
+    """Return all that a player can read, as one JSON text."""
+    state = player_state(world)
+    view = state.view(agent)
+    tables = {table: state.rows(agent, table) for table in view["tables"]}
+    description = visible_description(description_of(world._chain.state.tree))
+    return json.dumps([view, tables, description, events_for(world, agent)])
+
+
+@pytest.fixture(scope="module", params=["module", "native"])
+def template(request, tmp_path_factory):
+    world = World(save(tmp_path_factory.mktemp("rules"), "vault", VAULT), native=request.param == "native")
+    world.agents(["ada", "bob", "dealer"])
+    return world
+
+
+@pytest.fixture
+def vault(template):
+    return template.fork("game")
+
+
+@pytest.fixture(scope="module")
+def open_template(tmp_path_factory):
+    return World(save(tmp_path_factory.mktemp("rules"), "open", OPEN))
+
+
+def test_an_agent_sees_its_own_secrets_and_the_public_tables(vault):
+    vault.agent("dealer").act("vault.deal", player="ada", card="ace")
+    vault.agent("dealer").act("vault.deal", player="bob", card="king")
+    state = player_state(vault)
+    view = state.view("ada")
+    assert view["views"] == {"vault": {"hand": "ace", "hands": 2}}
+    assert view["states"] == {}
+    assert view["rows"] == {"vault.hands": "ace", "vault.scores": 0}
+    assert state.rows("ada", "vault.hands") == {"rows": {"ada": "ace"}, "more": False}
+    assert state.rows("ada", "vault.hands", prefix="bob") == {"rows": {}, "more": False}
+    assert state.rows("ada", "vault.scores")["rows"] == {"ada": 0, "bob": 0}
+    assert [event["payload"]["kind"] for event in events_for(vault, "ada")] == [
+        "vault.dealt",
+        "vault.counted",
+        "vault.counted",
+    ]
+    assert not any(secret in everything_for(vault, "ada") for secret in ("king", "open-sesame"))
+
+
+def test_worlds_that_differ_only_in_secrets_look_the_same_to_a_player(template):
+    """Equal texts also rule out leaks through hashes, event numbers and page boundaries."""
+    seen = []
+    for card, position in (("king", [5, 5]), ("a much longer card", [9, 1])):
+        world = template.fork("game")
+        dealer, bob = world.agent("dealer"), world.agent("bob")
+        hidden = [bob.action("message.send", to="dealer", body=card) for _ in card]
+        hidden += [bob.action("agent.move", to=position), bob.action("object.create", object_id="note", data=card)]
+        receipts = world.step([*hidden, dealer.action("vault.deal", player="bob", card=card)])
+        assert all(receipt.ok for receipt in receipts)
+        seen.append(everything_for(world, "ada"))
+    assert seen[0] == seen[1]
+    assert "vault.counted" in seen[0]
+    assert not HASH.search(seen[0])
+
+
+@pytest.mark.parametrize("mode", ["state", "row", "emit", "remove", "chance", "error"])
+def test_a_view_that_writes_draws_or_fails_tells_the_player_only_that_it_failed(vault, mode):
+    vault.agent("dealer").act("vault.mode", mode=mode)
+    state = player_state(vault)
+    view = state.view("ada")
+    assert (view["views"], view["states"], view["failed_views"]) == ({}, {}, ["vault"])
+    assert "open-sesame" not in json.dumps(view)
+    expected = {"chance": "RuntimeError", "error": "open-sesame"}.get(mode, "a view is read-only")
+    assert expected in state.failures["vault"]
+
+
+def test_the_error_of_a_failed_rule_is_hidden_from_the_actor(vault):
+    vault.agent("dealer").act("vault.deal", player="bob", card="king")
+    with pytest.warns(Warning, match="king"):
+        (receipt,) = vault.step([vault.agent("ada").action("vault.crash")])
+    assert "king" in receipt.message
+    assert visible_receipt(receipt_document(receipt)) == {
+        "action_id": receipt.action_id,
+        "status": "committed",
+        "height": receipt.height,
+        "ok": False,
+        "code": "rule_failed",
+        "message": "a rule failed; only the operator of the world can see the error",
+    }
+    assert events_for(vault, "ada")[-1]["kind"] == "action.rejected"
+    assert "king" not in everything_for(vault, "ada")
+
+
+@pytest.mark.parametrize("recipients", ["bob", None, {"bob": 1}, [["bob"]], ["bob", None], [3, 4]])
+def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(template, recipients):
+    with pytest.raises(RuleFailed, match="to must be a list of agent ids"):
+        template.fork("game", strict=True).agent("ada").act("vault.tell", to=recipients)
+
+
+def test_a_private_table_must_be_declared_at_the_top_level(template):
+    ada = template.fork("game", strict=True).agent("ada")
+    assert ada.act("vault.declare", table="hands").results == {"vault": 0}
+    with pytest.raises(RuleFailed, match="declare the private table scores at the top level"):
+        ada.act("vault.declare", table="scores")
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("@view\ndef one(state, agent): pass\n@view\ndef two(state, agent): pass\n", "only one @view"),
+        ("@view()\ndef see(state, agent): pass\n", "without parentheses"),
+        ("@view\ndef see(state): pass\n", "takes the state and the id of an agent"),
+        ("theirs = rows('hands', 'vault', private=True)\n", "only the script of vault"),
+    ],
+)
+def test_the_build_explains_a_mistaken_declaration(tmp_path, source, message):
+    with pytest.raises(InvalidField, match=message):
+        World(save(tmp_path, "open", OPEN + source))
+
+
+@pytest.mark.parametrize(
+    ("recipients", "is_seen"),
+    [("bob", True), ([3, 4], True), (None, True), (["cy"], True), (["bob"], False), ([], False), ([None], False)],
+)
+def test_only_a_list_of_recipients_makes_an_event_private(open_template, recipients, is_seen):
+    world = open_template.fork("game")
+    ada, *_ = world.agents(["ada", "bob", "cy"])
+    ada.act("open.tell", to=recipients)
+    assert ("open.told" in json.dumps(events_for(world, "cy"))) == is_seen
+    assert audience_of("a payload that is not a map") is None
+
+
+def test_without_a_view_the_state_the_map_and_the_objects_are_public(open_template):
+    world = open_template.fork("game")
+    ada, bob = world.agents(["ada", "bob"])
+    bob.act("object.create", object_id="lamp", data=1)
+    bob.act("object.create", object_id="record-bob", data="the hash of a transcript")
+    bob.act("message.send", to="ada", body="hello")
+    ada.act("message.send", to="bob", body="private")
+    state = player_state(world)
+    assert state.view("ada")["states"] == {"open": {"count": 0}}
+    assert state.view("ada")["others"] == {"count": 1, "nearest": [{"id": "bob", "position": [2, 0]}]}
+    assert state.rows("ada", "agents", limit=1) == {"rows": {"ada": [0, 0]}, "more": True, "after": "ada"}
+    assert state.rows("ada", "agents", after="ada") == {"rows": {"bob": [2, 0]}, "more": False}
+    assert [*state.rows("ada", "objects")["rows"]] == ["lamp"]
+    assert [mail["body"] for mail in state.rows("ada", "mail")["rows"].values()] == ["hello"]
+    assert [*state.rows("bob", "seals", prefix="record-bob")["rows"]] == ["record-bob"]
+    assert state.rows("ada", "seals", prefix="record-bob")["rows"] == {}
+    assert state.rows("bob", "seals", prefix="lamp")["rows"] == {}
+
+
+def test_the_nearest_agents_of_a_crowd_come_from_the_spatial_index(open_template):
+    world = open_template.fork("game")
+    world.agents([f"far-{number}" for number in range(300)], 1000, 1000)
+    world.agents(["ada"], 15, 15)
+    world.agents(["bob"], 17, 15)
+    others = player_state(world).view("ada")["others"]
+    assert others == {"count": 301, "nearest": [{"id": "bob", "position": [17, 15]}]}
+
+
+def test_a_page_ends_after_a_limited_number_of_hidden_entries():
+    class Seals:
+        def get(self, key):
+            return b"\xa0" if key == b"left/ada" else None
+
+        def items(self, prefix=b"", *, after=b""):
+            return ((b"object/record-%08d" % number, b"\xa0") for number in range(10**8))
+
+    page = PlayerState(Seals(), {"modules": {}}, None).rows("ada", "objects")
+    assert page == {"rows": {}, "more": True, "after": f"record-{MAX_SCANNED_ENTRIES - 1:08d}"}
+
+
+def test_an_agent_keeps_its_view_after_leaving_and_a_stranger_has_none(vault):
+    vault.agent("dealer").act("vault.deal", player="ada", card="ace")
+    vault.agent("dealer").act("vault.deal", player="eve", card="king")
+    vault.agent("ada").act("agent.leave")
+    state = player_state(vault)
+    assert (state.view("ada")["active"], state.view("ada")["views"]["vault"]["hand"]) == (False, "ace")
+    with pytest.raises(NotFound, match="is not registered"):
+        state.view("eve")
+    with pytest.raises(NotFound, match="is not registered"):
+        state.rows("eve", "vault.hands")
+    for table in ("agents", "objects", "vault.hands/bob", "vault._migrations", "row"):
+        with pytest.raises(NotFound, match=r"choose one of mail, vault\.hands, vault\.scores"):
+            state.rows("bob", table)
+
+
+def test_no_built_in_event_about_another_agent_is_visible():
+    fields = ("agent_id", "actor_id", "from", "to", "owner", "author", "approver")
+    events = [
+        {"event_id": 1, "tick": 1, "caused_by": "", "kind": kind, "payload": dict.fromkeys(fields, "bob")}
+        for kind in _APPLY.keys() - {"module.emitted"}
+    ]
+    assert len(events) > 30
+    assert visible_events({"events": events}, "ada") == []
+
+
+@pytest.mark.slow
+async def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rules, experiment, player = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+    Path("auction.py").write_text(rules, encoding="utf-8")
+    names = {}
+    exec(experiment + player, names)
+    world = names["world"]
+
+    def run(command):
+        result = CliRunner().invoke(app, command.split())
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    for command, output in re.findall(r"^\$ agentworld (.*)\n([^$`…]*)", GUIDE, re.MULTILINE):
+        assert (await asyncio.to_thread(run, command)).startswith(output)
+    for height in range(1, world.height + 1):
+        command = f"inspect view ada --source auction.tar --height {height} --from 1 -o json"
+        recomputed = json.loads(await asyncio.to_thread(run, command))
+        assert world.view("ada", height=height).items() <= recomputed.items()
+    assert recomputed["events"] == events_for(world, "ada")
+    assert await names["play"](world.connect) == {"bids": 3, "my_bid": None, "winner": "ada"}
