@@ -84,9 +84,11 @@ class ClusterObservation:
     restarting: tuple[str, ...]
     """The validators that are in a planned restart, and whose absence is therefore not a fault yet."""
     live_pods: tuple[str, ...]
-    """The pods of nodes that had not ended when the reconcile began, including the ones that it has deleted."""
+    """The pods of nodes that were running or terminating when the reconcile began, even if it has deleted them."""
     updating_deployments: tuple[str, ...]
     """The Deployments that are replacing pods, or whose controller has not seen their latest spec."""
+    unsettled_followers: Mapping[str, int | None]
+    """The gateways and observers whose Ready condition may be outdated, and until when. See ``plan.readiness``."""
     canary_failures: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose canary pod does not start."""
     observer_address: str

@@ -83,6 +83,8 @@ def _world_work(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Co
     running = [node.name for node in facts.topology.staying if not facts.is_suspended(node)]
     if unready := [name for name in running if not facts.pod(name).ready]:
         yield _work(reasons.STARTING, f"these pods are not ready yet: {listing(unready)}")
+    if unsettled := sorted(facts.cluster.unsettled_followers):
+        yield _work(reasons.STARTING, f"waiting for these pods to be in sync again: {listing(unsettled)}")
 
 
 def validator_progress(facts: WorldFacts, node: NodePlan, *, ready: Condition, degraded: Condition) -> Progress:

@@ -143,6 +143,8 @@ class Context:
     """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
+    unsettled_followers: dict[str, int | None] = dataclasses.field(default_factory=dict)
+    """The last result of ``find_unsettled``: the gateways and observers whose Ready condition may be outdated."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
@@ -169,6 +171,7 @@ class Context:
             awaiting_pod=set(),
             signing_pods=set(),
             startups={},
+            unsettled_followers={},
             refreshed=set(),
         )
 

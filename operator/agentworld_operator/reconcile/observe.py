@@ -19,6 +19,7 @@ from agentworld_operator.plan.pod_state import (
     read_pod_state,
     replica_failure_of,
 )
+from agentworld_operator.plan.readiness import find_unsettled
 from agentworld_operator.plan.services import peer_address, pending_load_balancers
 from agentworld_operator.plan.volumes import with_recovery_advice
 from agentworld_operator.reconcile.canary import explain_canary_failure
@@ -61,22 +62,23 @@ def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObserva
     applier, world_name = scope.applier, scope.world.name
     leases = applier.owned("Lease")
     validators = {name: _observe_validator(scope, nodes, name) for name in scope.validators}
-    observers = _observe_followers(scope, "observer")
+    gateways, observers = _observe_followers(scope, "gateway"), _observe_followers(scope, "observer")
     # A node may learn that its pod is being deleted before our list of pods shows it.
     stopping = [name for name, status in nodes.statuses.items() if status.sync_reason == STOPPING]
     return ClusterObservation(
         validators=validators,
-        gateways=_observe_followers(scope, "gateway"),
+        gateways=gateways,
         observers=observers,
         restarting=tuple(
             name for name, pod in validators.items() if name in stopping or is_restarting(pod, now_ms=scope.now_ms)
         ),
-        live_pods=tuple(sorted(name for name, pod in scope.backend.pods.items() if pod.uid and not pod.finished)),
+        live_pods=tuple(sorted(name for name, pod in scope.backend.pods.items() if _is_live(pod))),
         updating_deployments=tuple(
             name
             for name, deployment in sorted(applier.owned("Deployment").items())
             if is_rolling(deployment) or not is_status_current(deployment)
         ),
+        unsettled_followers=_track_unsettled(scope, nodes, {**gateways, **observers}),
         canary_failures=_find_canary_failures(scope),
         observer_address=peer_address(
             applier.get_owned("Service", objects.follower_name(world_name, "observer")),
@@ -94,6 +96,11 @@ def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObserva
     )
 
 
+def _is_live(pod: PodState) -> bool:
+    """Return whether a pod has yet to end, or has ended but is still terminating and may have its volume mounted."""
+    return not (pod.finished and pod.exists)
+
+
 def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> PodState:
     pod = scope.applier.get_owned("Pod", name)
     state = read_pod_state(name, pod, template=_template_field(scope, name), volume_node=selected_node_of(scope, pod))
@@ -103,6 +110,15 @@ def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> 
 def _observe_followers(scope: WorldScope, kind: str) -> dict[str, PodState]:
     template = _FOLLOWER_TEMPLATES[kind]
     return {name_of(pod): read_pod_state(name_of(pod), pod, template=template) for pod in scope.applier.pods_of(kind)}
+
+
+def _track_unsettled(scope: WorldScope, nodes: NodeObservation, pods: Mapping[str, PodState]) -> dict[str, int | None]:
+    """Return the followers whose Ready condition may be outdated, and remember them for the next reconcile."""
+    remembered, polled_ms = scope.context.unsettled_followers, scope.context.now_ms()
+    unsettled = find_unsettled(pods, nodes.statuses, before=remembered, listed_ms=scope.now_ms, polled_ms=polled_ms)
+    remembered.clear()
+    remembered.update(unsettled)
+    return unsettled
 
 
 def _find_canary_failures(scope: WorldScope) -> dict[str, tuple[str, str]]:

@@ -258,6 +258,7 @@ def _requeue_seconds(
     due_ms = [*facts.membership.due_ms, facts.membership.refused_until_ms, *results.due_ms, *written.due_ms]
     # A pod that never comes back from a restart causes no event.
     due_ms += [facts.cluster.pod(name).since_ms + RESTART_GRACE_MS for name in facts.restarting]
+    due_ms += [time_ms for time_ms in facts.cluster.unsettled_followers.values() if time_ms is not None]
     if acting and facts.reached < scope.recorded_height:
         # The user has accepted a loss of blocks. Now that the status has the lower height, it can be recorded.
         due_ms.append(scope.now_ms + 1)

@@ -131,6 +131,8 @@ class FakeNodes:
         self.bad_images: list[str] = []
         """Images that cannot be pulled."""
         self.slow_sync: list[str] = []
+        self.readiness: dict[str, bool] = {}
+        """The readiness that the kubelet reports for individual pods, regardless of the state of their nodes."""
         self.disconnected_pairs: list[set[str]] = []
         self.lost_machines: dict[str, str] = {}
         """The claims whose volume is on an unschedulable machine: claim uid -> timestamp since when."""
@@ -379,7 +381,7 @@ class FakeNodes:
                     peer_id=self._identity(pod),
                 )
             self._load_access(self.nodes[name], pod)
-            ready = "True" if self.nodes[name].synced else "False"
+            ready = "True" if self.readiness.get(name, self.nodes[name].synced) else "False"
             status = {
                 "phase": "Running",
                 "podIP": self.nodes[name].address,

@@ -80,6 +80,44 @@ async def test_an_edit_is_in_progress_until_no_work_remains(edit: dict[str, Any]
     await assert_no_work_remains(harness)
 
 
+async def update_validator_and_disconnect(kind: str) -> tuple[Harness, str]:
+    """Replace the only validator so quickly that a follower, which loses its only peer, keeps its Ready pod."""
+    harness, pod = await running(1, gateway={"replicas": 1}, observers={"replicas": 1}), f"aurora-{kind}-0"
+    old_uid = harness.nodes.nodes["aurora-0"].uid
+    harness.apply(*WORLD, validators={"template": {"resources": {"requests": {"cpu": "11m"}}}})
+    harness.nodes.slow_sync, harness.nodes.readiness = [pod], {pod: True}
+    for _ in range(10):
+        await harness.once()
+    assert harness.nodes.nodes["aurora-0"].uid != old_uid
+    assert verdict_of(harness, VALIDATOR) == "Current"
+    return harness, pod
+
+
+@pytest.mark.parametrize("kind", ["gateway", "observer"])
+async def test_an_update_waits_for_a_disconnected_follower_whose_pod_is_still_ready(kind: str) -> None:
+    harness, pod = await update_validator_and_disconnect(kind)
+    assert verdict_of(harness, WORLD) == "InProgress"
+    assert pod in harness.message(*WORLD, "Reconciling")
+    harness.nodes.slow_sync = []
+    assert await wait(harness) == "Current"
+    await assert_no_work_remains(harness)
+
+
+async def test_an_update_waits_for_the_result_of_a_probe_that_failed_just_before_the_gateway_reconnected() -> None:
+    harness, pod = await update_validator_and_disconnect("gateway")
+    harness.nodes.slow_sync = []
+    harness.nodes.step()
+    harness.nodes.readiness = {pod: False}  # the kubelet reports this after the next reconcile has listed the pods
+    outcome = await harness.once()
+    assert verdict_of(harness, WORLD) == "InProgress"
+    assert outcome.requeue_seconds == 5  # if no probe has failed, no event ends the wait
+    harness.nodes.readiness = {}
+    await harness.once()
+    assert (verdict_of(harness, WORLD), harness.world["phase"]) == ("InProgress", "Starting")
+    await harness.once()
+    assert (verdict_of(harness, WORLD), harness.world["phase"]) == ("Current", "Ready")
+
+
 @pytest.mark.parametrize(("name", "step"), [("aurora-0", "Overlap"), ("aurora-governance", "AsExpected")])
 async def test_a_rotation_is_reached_when_the_new_key_signs(name: str, step: str) -> None:
     harness, key = await running(1), ("MembershipKey", name)
@@ -143,6 +181,21 @@ async def test_a_suspended_validator_is_reached_after_its_pod_has_stopped() -> N
     assert await wait(harness, VALIDATOR) == "Current"
     assert harness.condition(*VALIDATOR, "Reconciling") == ("False", "Suspended")
     await assert_no_work_remains(harness)
+
+
+@pytest.mark.parametrize(("deleted_at", "expected"), [("2026-01-01T00:00:00Z", "InProgress"), (None, "Current")])
+async def test_hibernation_waits_for_an_ended_pod_only_if_it_is_terminating(
+    deleted_at: str | None, expected: str
+) -> None:
+    harness = await running(1)
+    name = "aurora-0" if deleted_at else "aurora-gateway-0"  # an evicted pod of a Deployment may stay for days
+    pod = harness.kube.read("Pod", name)
+    harness.apply(*WORLD, hibernated=True)
+    await harness.settle()
+    harness.kube.put({**pod, "status": {"phase": "Succeeded" if deleted_at else "Failed"}})
+    harness.kube.read("Pod", name)["metadata"]["deletionTimestamp"] = deleted_at
+    await harness.once()
+    assert verdict_of(harness, WORLD) == expected
 
 
 async def test_an_update_outside_its_window_is_reached() -> None:

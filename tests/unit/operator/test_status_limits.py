@@ -20,6 +20,7 @@ from tests.unit.core.manifests.samples import manifest, world
 EMPTY_CLUSTER = ClusterObservation(
     live_pods=(),
     updating_deployments=(),
+    unsettled_followers={},
     canary_failures={},
     validators={},
     gateways={},
