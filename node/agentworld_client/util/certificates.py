@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import functools
 import os
 import re
@@ -12,6 +11,7 @@ import tempfile
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
+from agentworld_client.util.clock import timestamp
 from agentworld_core.access import MAX_PEM_CHARACTERS, ServerCertificate
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -47,18 +47,13 @@ class CertificateFacts:
         """Return a reason and a message if the certificate is not valid at ``now_ms`` or expires soon."""
         remedy = "renew it in the Secret that spec.gateway.tls names"
         if now_ms >= self.not_after_ms:
-            return "Expired", f"the TLS certificate expired at {_format_time(self.not_after_ms)}; {remedy}"
+            return "Expired", f"the TLS certificate expired at {timestamp(self.not_after_ms)}; {remedy}"
         if now_ms < self.not_before_ms:
-            start = _format_time(self.not_before_ms)
+            start = timestamp(self.not_before_ms)
             return "NotYetValid", f"the TLS certificate is not valid before {start}; check the clocks, or replace it"
         if now_ms >= self.warn_from_ms:
-            return EXPIRING_SOON, f"the TLS certificate expires at {_format_time(self.not_after_ms)}; {remedy}"
+            return EXPIRING_SOON, f"the TLS certificate expires at {timestamp(self.not_after_ms)}; {remedy}"
         return None
-
-
-def _format_time(unix_ms: int) -> str:
-    moment = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC) + datetime.timedelta(milliseconds=unix_ms)
-    return f"{moment:%Y-%m-%dT%H:%M:%SZ}"
 
 
 @functools.lru_cache(maxsize=256)
