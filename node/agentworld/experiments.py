@@ -1,4 +1,4 @@
-"""Parameter sweeps: run a model for each combination of parameters and seeds, optionally in parallel."""
+"""Tools for experiments: parameter sweeps, per-step tables for pandas, and a progress bar."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from concurrent.futures import Executor, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any
 
+from agentworld.collecting import DataCollector
 from agentworld.failures import collect_warnings, warn
+from agentworld.progress import progress_bar
 from agentworld_client.util.columns import RowParts, merge_columns
 
-__all__ = ["Model", "batch_run"]
+__all__ = ["DataCollector", "Model", "batch_run", "progress_bar"]
 
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
@@ -31,6 +33,7 @@ def batch_run(
     iterations: int = 1,
     number_processes: int = 1,
     executor: Executor | None = None,
+    progress: bool = False,
 ) -> list[dict[str, Any]]:
     """Run a model for every combination of parameters, and return the results as rows for ``pandas.DataFrame``.
 
@@ -46,6 +49,7 @@ def batch_run(
       in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
       are the same.
+    - ``progress``: show a bar that counts the finished runs, as ``progress_bar`` does.
 
     Each row includes its run's seed and parameters. If a result has the same name as one of these but a different
     value, the hidden column is added with the prefix ``run_``.
@@ -67,23 +71,25 @@ def batch_run(
         for seed in range(iterations)
     ]
     if executor is not None:
-        return _run_on_executor(executor, model, runs)
+        return _run_on_executor(executor, model, runs, progress=progress)
     if number_processes == 1:
-        return _combine(runs, (_run(model, run) for run in runs))
+        return _combine(runs, (_run(model, run) for run in runs), progress=progress)
     # Spawn fresh interpreters, because forking is unsafe if this process has threads.
     with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
         try:
-            return _run_on_executor(pool, model, runs)
+            return _run_on_executor(pool, model, runs, progress=progress)
         except BrokenProcessPool as error:
             raise BrokenProcessPool(_BROKEN_POOL_MESSAGE) from error
 
 
-def _run_on_executor(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _run_on_executor(
+    executor: Executor, model: Model, runs: list[dict[str, Any]], *, progress: bool
+) -> list[dict[str, Any]]:
     """Submit all runs to an executor and return their rows. Pending runs are canceled if one fails."""
     # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
     futures = [executor.submit(functools.partial(_run, model, run)) for run in runs]
     try:
-        return _combine(runs, (future.result() for future in futures))
+        return _combine(runs, (future.result() for future in futures), progress=progress)
     finally:
         for future in futures:
             future.cancel()
@@ -102,8 +108,10 @@ def _run(model: Model, run: dict[str, Any]) -> _Result:
             raise
 
 
-def _combine(runs: list[dict[str, Any]], results: Iterable[_Result]) -> list[dict[str, Any]]:
+def _combine(runs: list[dict[str, Any]], results: Iterable[_Result], *, progress: bool) -> list[dict[str, Any]]:
     """Return the rows of all runs, and issue each distinct warning once, with the first run that had it."""
+    if progress:
+        results = progress_bar(results, "runs", total=len(runs))
     parts: list[RowParts] = []
     seen: set[str] = set()
     for run, (rows, warnings) in zip(runs, results, strict=True):
