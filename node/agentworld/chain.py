@@ -7,9 +7,11 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from agentworld.failures import Reporter, find_failures
+from agentworld_client.errors import VerificationFailed
+from agentworld_client.rule_failures import RuleFailure
 from agentworld_core.errors import AgentWorldError, InvalidField, WrongWorld
 from agentworld_core.ledger.assembly import assemble_block
-from agentworld_core.ledger.block import Execution
+from agentworld_core.ledger.block import Execution, HeaderInput, execute
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_state
 from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.solo import certify_solo, solo_header
@@ -17,6 +19,7 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Recei
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events
+from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
@@ -80,19 +83,48 @@ class MemoryChain:
                 raise WrongWorld("the action belongs to a different world", field="world_id", value=action.world_id)
         # The size estimate lasts for one step only. Otherwise a world that was opened from an archive would split its
         # next step differently from the original.
-        sizer, first_block = BlockSizer(), len(self.blocks)
-        execution = self._commit_block(actions, time_ms, sizer)
-        receipts, undelivered = execution.receipts, execution.undelivered
-        while len(receipts) < len(actions):
+        sizer = BlockSizer()
+        receipts: tuple[Receipt, ...] = ()
+        failures: list[RuleFailure] = []
+        undelivered: list[tuple[str, str]] = []
+        while True:
             execution = self._commit_block(actions[len(receipts) :], time_ms, sizer)
             receipts += execution.receipts
+            failures += find_failures(self.blocks[-1][0], execution.events, execution.failure_places)
             undelivered += execution.undelivered
-        failures = [
-            failure for bundle, events, _ in self.blocks[first_block:] for failure in find_failures(bundle, events)
-        ]
+            if len(receipts) == len(actions):
+                break
         self.reporter.report_failures(failures, receipts)
         self.reporter.report_undelivered(undelivered)
         return receipts
+
+    def explain_replay_failure(self, sandbox: Sandbox | None) -> VerificationFailed | None:
+        """Return an error that names the rules which ran natively, but fail when the blocks are replayed in a sandbox.
+
+        Returns None if the replay matches, or if it differs for another reason.
+        """
+        chain = chain_from_genesis(self.genesis, sandbox=sandbox)
+        for bundle, events, _ in self.blocks:
+            execution = execute(chain, bundle.batch, HeaderInput.of(bundle.block))
+            if execution.block.event_root != bundle.block.event_root:
+                known = find_failures(bundle, events, {})
+                replayed = find_failures(bundle, execution.events, execution.failure_places)
+                failures = [failure for failure in replayed if failure not in known]
+                return self._build_replay_error(failures) if failures else None
+            chain = execution.chain_after(bundle.block)
+        return None
+
+    def _build_replay_error(self, failures: Sequence[RuleFailure]) -> VerificationFailed:
+        message = (
+            "the run cannot be replayed, because rules that ran in CPython without limits fail in WebAssembly: "
+            + self.reporter.describe(failures)
+        )
+        error = VerificationFailed(message, height=failures[0].height, place="block.event_root")
+        if failures[0].code in ("out_of_fuel", "step_limit_exceeded"):
+            error.remedy = f"repeat the run with a fuel_limit above {fuel_limit_of(self.state.tree):_}"
+        else:
+            error.remedy = "repeat the run without native=True to see the same failure"
+        return error
 
     async def grown(self) -> None:
         """Wait until the next block is committed."""

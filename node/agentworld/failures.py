@@ -54,7 +54,7 @@ class Reporter:
         """Raise RuleFailed, or issue a RuleFailedWarning, if there are any failures."""
         if not failures:
             return
-        text = self._describe(failures)
+        text = self.describe(failures)
         if self.strict:
             raise RuleFailed(f"at height {failures[0].height}, {text}", failures, receipts)
         # The text has no height, so that a failure which repeats at every beat is shown only once.
@@ -83,7 +83,7 @@ class Reporter:
         """Warn about something that may be intended, and is therefore not an error even in a strict world."""
         warn(UserWarning(message), self._registry)
 
-    def _describe(self, failures: Sequence[RuleFailure]) -> str:
+    def describe(self, failures: Sequence[RuleFailure]) -> str:
         """Describe the first failure at each source line, because a thousand agents may fail at the same one."""
         places: dict[tuple[str, ...], RuleFailure] = {}
         for failure in failures:
@@ -101,16 +101,21 @@ class Reporter:
             text += f": {failure.detail}"
         if _LINE_NUMBER.search(failure.detail) or failure.module_id not in self._scripts:
             return text
-        # A limit stops the call from outside, so the interpreter cannot name a line. The kernel names the rule only for
-        # an event, where it calls each rule alone. For an action, list the rules that were called.
+        # Most limits are checked after the call, so the interpreter cannot name a line. The kernel names the rule only
+        # for an event, where it calls each rule alone. For an action, list the rules that were called.
         key = failure.module_id, failure.trigger
         if key not in self._rule_names:
             self._rule_names[key] = "".join(_find_rules(*self._scripts[failure.module_id], failure.trigger))
         return text + self._rule_names[key]
 
 
-def find_failures(bundle: BlockBundle, events: Sequence[WorldEvent]) -> list[RuleFailure]:
-    """Return the failed module calls of a block, each with the kind of action or event that triggered it."""
+def find_failures(
+    bundle: BlockBundle, events: Sequence[WorldEvent], places: Mapping[tuple[str, str], str]
+) -> list[RuleFailure]:
+    """Return the failed module calls of a block, each with the kind of action or event that triggered it.
+
+    ``places`` is ``Execution.failure_places``. The line at which a call ran out of fuel is added to its detail.
+    """
     reports = [event for event in events if event.kind == MODULE_CALL_FAILED]
     if not reports:
         return []
@@ -120,11 +125,12 @@ def find_failures(bundle: BlockBundle, events: Sequence[WorldEvent]) -> list[Rul
     for report in reports:
         payload = cast("dict[str, str]", report.payload)
         noun, trigger_id, _ = payload["trace_id"].split("-", 2)
+        place = places.get((payload["trace_id"], payload["detail"]))
         failure = RuleFailure(
             height=bundle.block.height,
             module_id=payload["module_id"],
             code=payload["code"],
-            detail=payload["detail"],
+            detail=f"{payload['detail']}\n  stopped at: {place}" if place else payload["detail"],
             trigger=kinds.get((noun, trigger_id), f"{noun} {trigger_id}"),
             action_id=report.caused_by,
         )

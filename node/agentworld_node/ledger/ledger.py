@@ -80,6 +80,7 @@ from agentworld_node.ledger.blocks import (
     snapshot_blobs,
 )
 from agentworld_node.ledger.data_dir import DataDir
+from agentworld_node.ledger.fuel_log import FuelLog
 from agentworld_node.ledger.persistence import Persistence
 from agentworld_node.ledger.records import (
     EVIDENCE,
@@ -155,6 +156,7 @@ class Ledger:
         The node must not vote until it has all blocks below this height.
         """
         self._is_verified = is_verified
+        self._fuel_log = FuelLog()
         self._commit_lock = asyncio.Lock()
         self._vote_marker_lock = asyncio.Lock()
         self._history_lock = (
@@ -866,6 +868,7 @@ class Ledger:
             receipts_size = len(execution.blobs.get(bundle.block.receipts_root, b""))
             self._cache_receipts(height, execution.receipts, size=receipts_size)
             self.chain = chain
+            self._fuel_log.report(height, execution.failure_places)
             if bundle.block.snapshot_ref is not None:
                 self._start_snapshot_task(bundle.block)
         self._notify_commit(bundle)

@@ -22,7 +22,14 @@ SUFFIX = ".description.json"
 
 _CUSTOM_SECTION_ID = 0
 _TEXT, _MAP, _NAMES = {"type": "string"}, {"type": "object"}, {"type": "array", "items": {"type": "string"}}
-_DESCRIPTION_KEYS = {"about": _TEXT, "actions": _MAP, "events": _MAP, "rows": _NAMES}
+_DESCRIPTION_KEYS = {
+    "about": _TEXT,
+    "actions": _MAP,
+    "events": _MAP,
+    "rows": _NAMES,
+    "private_rows": _NAMES,
+    "view": {"type": "boolean"},
+}
 _PAYLOAD_KEYWORDS = {
     "type": {"enum": ["object"]},
     "description": _TEXT,

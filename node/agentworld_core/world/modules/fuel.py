@@ -21,7 +21,6 @@ MIN_FUEL_LIMIT = 1_000_000
 MAX_FUEL_LIMIT = 10_000_000_000
 """The highest fuel limit, which is a few seconds of CPU time for one call."""
 MAX_SCALED_OUTPUT_BYTES = 2 * 1024 * 1024
-MAX_SCALED_ROWS = 65_536
 
 
 def fuel_limit_of(tree: Tree) -> int:

@@ -40,4 +40,4 @@ def with_rule_name(failure: ModuleFailed, name: str) -> ModuleFailed:
     """Return the failure with the rule's name in its message. A trap with a message already names the rule."""
     if failure.reason_code == "trap" and failure.message:
         return failure
-    return ModuleFailed(failure.reason_code, f"{name}: {failure.message or failure.reason_code}")
+    return ModuleFailed(failure.reason_code, f"{name}: {failure.message or failure.reason_code}", place=failure.place)

@@ -17,6 +17,7 @@ from agentworld_core.world.modules.apply import (
     RULE_DECIDED,
     STEP_BEAT,
 )
+from agentworld_core.world.modules.fuel import fuel_limit_of, with_fuel_limit
 from agentworld_core.world.modules.manifest import ACTION_STAGES, POST_EVENT, Filter, ModuleManifest, parse_manifest
 from agentworld_core.world.modules.patterns import KindIndex
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
@@ -51,6 +52,8 @@ class ModuleTable:
     action_kinds: tuple[str, ...]
     #: for each stage, an index from kind patterns to (module index, subscription index)
     subscriptions: Mapping[str, KindIndex[tuple[int, int]]]
+    #: the world's fuel limit, which the limits of ``modules`` already reflect
+    fuel_limit: int
 
     def subscribers_of(self, stage: str, kinds: Sequence[str]) -> Subscribers:
         """Return the modules that subscribe to any of these kinds at a stage, each with its filters.
@@ -90,7 +93,7 @@ def open_table(tree: Tree) -> ModuleTable | None:
         if record is None:
             raise MalformedEncoding("an active module is not registered", field="state", value=key.decode())
         records.append(record)
-    return _build_table(tuple(records)) if records else None
+    return _build_table(tuple(records), fuel_limit_of(tree)) if records else None
 
 
 def last_beat(tree: Tree) -> BeatRecord | None:
@@ -103,14 +106,14 @@ def last_beat(tree: Tree) -> BeatRecord | None:
 
 
 @lru_cache(maxsize=_TABLE_CACHE_SIZE)
-def _build_table(records: tuple[bytes, ...]) -> ModuleTable:
+def _build_table(records: tuple[bytes, ...], fuel_limit: int) -> ModuleTable:
     """Build the table from encoded registry records. The cache reuses it while the same modules are active."""
-    modules = [parse_manifest(RegistryRecord.decode(record).manifest) for record in records]
+    modules = [with_fuel_limit(parse_manifest(RegistryRecord.decode(data).manifest), fuel_limit) for data in records]
     subscriptions = [item for module in modules for item in module.subscriptions if item.stage in ACTION_STAGES]
     # A subscription to ``*`` matches the existing action kinds, but does not introduce custom ones.
     patterns = {pattern for item in subscriptions for pattern in item.kinds if pattern != CATCH_ALL}
     indexes = {stage: _index_subscriptions(modules, stage) for stage in (*ACTION_STAGES, POST_EVENT)}
-    return ModuleTable(tuple(modules), tuple(sorted(patterns)), indexes)
+    return ModuleTable(tuple(modules), tuple(sorted(patterns)), indexes, fuel_limit)
 
 
 def _index_subscriptions(modules: Sequence[ModuleManifest], stage: str) -> KindIndex[tuple[int, int]]:

@@ -12,7 +12,8 @@ followed by fields that each end with a zero byte. Modules hash it, so it is not
 
 The *owner* of an event is the agent whose action led to it, directly or through other events. It is ``WORLD`` if there
 is no such action, or if the key of that action has never registered its actor. The kind of a module's event is the kind
-that the module gave it.
+that the module gave it. Actions and events about the seal of a transcript all have the kind ``SEAL``, so that a
+recording does not change the numbers for other objects.
 
 Each owner has a map of counters. An action is counted once a module is called for it, even if it is then refused.
 Otherwise a rule that refuses at random would draw the same number for every retry. An event is counted when it is due
@@ -32,6 +33,7 @@ WORLD = ""
 """The owner of the counters that belong to no agent."""
 NEWCOMERS = "newcomers:"
 """The counter of ``WORLD`` for refused registrations. A refused newcomer must leave no record of its own."""
+SEAL = "seal:"
 SHARED = "*"
 """The counter for all kinds that have no counter of their own."""
 MAX_COUNTERS = 128

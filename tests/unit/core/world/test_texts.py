@@ -58,8 +58,11 @@ UNHASHED_ERRORS = {
     "StateMismatch",
     "WrongWorld",
 }
-# These files check scripts, descriptions and a genesis before any block exists, or raise only InvalidModule.
-UNHASHED_FILES = {f"{WORLD}modules/{name}.py" for name in ("description", "genesis_modules", "rule_schema", "sandbox")}
+# These files check scripts, descriptions and a genesis before any block exists, raise only InvalidModule, or call
+# views, which are no part of a block.
+UNHASHED_FILES = {
+    f"{WORLD}modules/{name}.py" for name in ("description", "genesis_modules", "rule_schema", "sandbox", "views")
+}
 # These functions and constants serve only gateways, status output and the documentation.
 UNHASHED_DEFINITIONS = {
     f"{WORLD}actions.py": {
