@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, ClassVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -22,7 +22,6 @@ from agentworld_core.manifests.exposure_spec import (
 )
 from agentworld_core.manifests.fields import (
     ID_UNCHANGED_RULE,
-    Check,
     GenesisParameter,
     Immutable,
     NoServerDefault,
@@ -36,154 +35,27 @@ from agentworld_core.manifests.fields import (
     format_duration,
     identifier,
     integer,
-    items,
-    mapping,
     matching,
     object_annotations,
     object_name,
-    passthrough,
     redacted,
     section,
     text,
     unique_strings,
 )
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
 from agentworld_core.manifests.trust_spec import TrustSpec
 from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
-from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
-from agentworld_core.world.state import BOUNDED_STATE, FORK_VERSION, MAX_PROTOCOL_VERSION, ORDERED_NONCES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
 # libp2p is enabled by default in worlds whose genesis has this protocol version or a lower one.
 LAST_LIBP2P_PROTOCOL_VERSION = 2
 MAX_WORKERS = 64
 MAX_RATE = 1_000_000
-
-
-@dataclass(frozen=True, kw_only=True)
-class ConfigMapKey:
-    """A reference to one key of a ConfigMap in the namespace of the World."""
-
-    name: Annotated[str, object_name]  #: Name of the ConfigMap.
-    #: Key of the file in the ConfigMap's binaryData, as written by `kubectl create configmap --from-file`.
-    key: Annotated[str, entry_name]
-
-
-@dataclass(frozen=True, kw_only=True)
-class ArtifactSpec:
-    """The location of a module's code or of a fork's initial state: a ConfigMap key, or a content id (``blob``)."""
-
-    RULES: ClassVar = (
-        Rule("has(self.configMapKeyRef) != has(self.blob)", "must set exactly one source: configMapKeyRef or blob"),
-    )
-
-    #: ConfigMap key that holds the file, in the namespace of this resource. Set either this field or blob.
-    config_map_key_ref: ConfigMapKey | None = None
-    #: Content id of the file: its BLAKE3 hash, as 64 hex digits. The file is searched for in the ConfigMaps of this
-    #: namespace that have the label agentworld.dev/artifact: "true".
-    blob: Annotated[str, content_identifier] = ""
-
-    def __post_init__(self) -> None:
-        if bool(self.config_map_key_ref) == bool(self.blob):
-            raise InvalidField("must set exactly one source", remedy="set either configMapKeyRef or blob")
-
-
-@dataclass(frozen=True, kw_only=True)
-class ModuleSpec:
-    """A module that is active from the first block.
-
-    Its manifest must be stored next to its code: for the key counter.wasm, under counter.json or, failing that, under
-    manifest.json.
-    """
-
-    module_id: Annotated[str, identifier]  #: Id of the module. Must match the module's manifest.
-    #: Version of the module, such as 1.0.0. Must match the module's manifest.
-    version: Annotated[
-        str,
-        text(
-            32,
-            pattern="^[0-9A-Za-z][0-9A-Za-z.+-]*$",
-            mismatch="is not a version: use letters, digits and . + -, such as 1.0.0",
-        ),
-    ]
-    artifact: ArtifactSpec  #: Location of the module's WebAssembly code.
-
-
-_state_limit = integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT)
-_parameter = Check(
-    mapping,
-    {"x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}, {"type": "string"}], "maxLength": 256},
-)
-
-
-@dataclass(frozen=True, kw_only=True)
-class GenesisSpec:
-    """The initial modules, state and protocol settings of a world, which are recorded in its genesis."""
-
-    RULES: ClassVar = (
-        Rule(
-            f"!has(self.rules) || (has(self.state) ? self.rules >= {FORK_VERSION} : self.rules != {FORK_VERSION})",
-            f"rules (the protocol version) must be at least {FORK_VERSION} if state is set, and must not be"
-            f" {FORK_VERSION} otherwise",
-        ),
-        Rule(
-            f"!has(self.maxStateBytes) || !has(self.rules) || self.rules >= {BOUNDED_STATE}",
-            f"maxStateBytes requires rules (the protocol version) to be {BOUNDED_STATE} or later",
-        ),
-    )
-
-    #: Modules that are active from the first block. A module is a WebAssembly program that implements rules of the
-    #: world. The code and manifests are embedded in the genesis and may total 896 KiB; add larger modules later with
-    #: `agentworld module publish`. The ConfigMaps can be deleted once the world is initialized.
-    modules: Annotated[tuple[ModuleSpec, ...], items(section(ModuleSpec), 64, unique_by=["moduleId"])] = ()
-    #: Interval between beats, the periodic timer events that let modules act without an action from an agent. 0s
-    #: disables beats. Beats produce blocks only while an active module subscribes to step.beat.
-    beat_ms: Annotated[int | None, duration("100ms", "24h", allow_zero=True), GenesisParameter("beat_ms")] = None
-    #: Initial state of a fork: the file that `agentworld fork` creates from another world's state at some height. The
-    #: fork must have a different worldId. Agents keep their keys.
-    state: Annotated[Mapping[str, Any], passthrough(ArtifactSpec)] = dataclasses.field(default_factory=dict)
-    #: Initial protocol version, which defines the result of every action. Use spec.governance.rules to upgrade a
-    #: running world. The default is the newest version, except on Kubernetes, where it is 3 if the image differs from
-    #: the operator's and maxStateBytes is omitted. Nodes that do not support the version exit with the error
-    #: newer_format.
-    rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
-    #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
-    #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
-    #: version 4 or later.
-    max_state_bytes: Annotated[int | None, _state_limit, GenesisParameter("max_state_bytes")] = None
-    #: Named parameters for the kernel and the modules, as integers or strings.
-    parameters: Annotated[Mapping[str, Any], passthrough(_parameter, maxProperties=64), Unused()] = dataclasses.field(
-        default_factory=dict
-    )
-
-    def __post_init__(self) -> None:
-        if not self._is_protocol_version_allowed():
-            raise InvalidField(
-                f"must be at least {FORK_VERSION} if state is set, and must not be {FORK_VERSION} otherwise",
-                field="rules",
-                value=self.rules,
-                remedy="omit it to use the newest protocol version",
-            )
-        if self.max_state_bytes is not None and self.rules is not None and self.rules < BOUNDED_STATE:
-            raise InvalidField(
-                f"requires protocol version {BOUNDED_STATE} or later",
-                field="maxStateBytes",
-                remedy="remove either maxStateBytes or rules",
-            )
-
-    def _is_protocol_version_allowed(self) -> bool:
-        """Return whether the protocol version in ``rules`` is allowed for this genesis.
-
-        Version 2 is reserved for forks, which are worlds that start from the state of another world. A fork needs
-        version 2 or later. Any other world may use every version except 2.
-        """
-        if self.rules is None:
-            return True
-        if self.state:
-            return self.rules >= FORK_VERSION
-        return self.rules != FORK_VERSION
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -803,7 +675,8 @@ class WorldSpec:
         Rule(
             "!has(self.{path}) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules),"
             " has(self.spec.genesis.beat), has(self.spec.genesis.state), has(self.spec.genesis.rules),"
-            " has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.parameters)].exists(given, given)",
+            " has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.randomSeed),"
+            " has(self.spec.genesis.fuelLimit), has(self.spec.genesis.parameters)].exists(given, given)",
             "spec.genesis cannot be combined with spec.join: remove spec.genesis, and pass it to `agentworld bootstrap"
             " -f`, which creates the genesis for all parties",
         ),

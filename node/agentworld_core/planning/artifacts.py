@@ -17,7 +17,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import FirstState, import_fork_state
 from agentworld_core.manifests.fields import InvalidManifest, read_spec
-from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
+from agentworld_core.manifests.genesis_spec import ArtifactSpec, GenesisSpec, ModuleSpec
 from agentworld_core.messages import (
     GENESIS_LIMIT,
     GenesisModule,

@@ -10,8 +10,9 @@ from collections.abc import Collection, Sequence
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import Immutable, Unused, changed_fields, marked_fields, parse_quantity
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World
-from agentworld_core.manifests.world_spec import GenesisSpec, WorldSpec
+from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 

@@ -56,6 +56,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.event_lines import is_failure, problem_key, styled_event
 from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.genesis_options import FuelLimit, Seed, check_genesis_options, genesis_fields
 from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.local_worlds import (
@@ -105,6 +106,8 @@ async def dev(
     ],
     *,
     settings: Settings = None,
+    seed: Seed = None,
+    fuel_limit: FuelLimit = None,
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Start over: delete the history of the world that this command created.")
     ] = False,
@@ -146,6 +149,7 @@ async def dev(
         agentworld dev lake.py
         agentworld dev town.py --set TAX=20 --fresh
     """
+    genesis = genesis_fields(seed, fuel_limit)
     parameters = parse_parameters(files, settings)
     sources = [_WatchedFile(file, parameters.get(file)) for file in files]
     world_dir = dev_world_dir(files[0])
@@ -157,9 +161,9 @@ async def dev(
         if address is None:
             flags = [flag for flag, is_set in (("--all", everything), ("--quiet", quiet), ("--share", share)) if is_set]
             options = [*(f"--set={setting}" for setting in settings or []), *flags]
-            started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output))
+            started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output, genesis))
             address, world_task = started[0], started[1]
-        session = await stack.enter_async_context(_open_session(address, output))
+        session = await stack.enter_async_context(_open_session(address, output, seed=seed, fuel_limit=fuel_limit))
         if share and (shared_dir := world_dir_for_gateway(address)):
             links = await share_world(shared_dir)
             if output is Output.json:
@@ -244,16 +248,18 @@ def _reset_dev_world(world_dir: Path, gateway: str | None) -> None:
 
 @contextlib.asynccontextmanager
 async def _run_dev_world(
-    world_dir: Path, files: Sequence[Path], options: Sequence[str], output: Output
+    world_dir: Path, files: Sequence[Path], options: Sequence[str], output: Output, genesis: Mapping[str, Any]
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
     """Run the dev world in this process, creating it if needed, and yield its gateway URL and supervisor task.
 
-    On exit, stop the world and print the command that resumes it, including the command-line ``options``.
+    ``genesis`` has the fields of ``spec.genesis`` for a new world. On exit, stop the world and print the command that
+    resumes it, including the command-line ``options``.
     """
     check_interpreter()
     name = _world_name_for(files[0])
     existing = local_world(world_dir)
-    reading = minimal_manifests(name, gateway={"replicas": 0}) if existing is None else ManifestSet((), ())
+    spec = {"gateway": {"replicas": 0}, **({"genesis": genesis} if genesis else {})}
+    reading = minimal_manifests(name, **spec) if existing is None else ManifestSet((), ())
     WorldDir(world_dir).prepare()
     log_to_file(world_dir / "supervisor.log")
     raise_open_file_limit()
@@ -291,13 +297,18 @@ async def _run_dev_world(
 
 
 @contextlib.asynccontextmanager
-async def _open_session(gateway: str, output: Output) -> AsyncIterator[_DevSession]:
+async def _open_session(
+    gateway: str, output: Output, *, seed: str | None = None, fuel_limit: int | None = None
+) -> AsyncIterator[_DevSession]:
     """Connect to a world, and yield a session that signs with its governance key.
 
-    Raises Unauthorized unless a single governance key on this machine can change the world's rules.
+    Raises Unauthorized unless a single governance key on this machine can change the world's rules, and InvalidField if
+    the world does not have the given ``seed`` or ``fuel_limit``.
     """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
+        remedy = "start the development world over with --fresh, or keep its state with `agentworld fork`"
+        check_genesis_options(genesis.parameters, seed, fuel_limit, remedy=remedy)
         dev_world_hint = "omit --gateway to use a development world"
         if world_dir_for_gateway(gateway) is None:
             message = "the governance key of that world is not on this machine"
@@ -343,6 +354,7 @@ class _DevSession:
         self._own_agent_ids = [agent.actor_id for agent in agents]
         self._output = output
         self._suggested_kinds: set[str] = set()
+        self._has_explained_fuel = False
         self._throttle: LineThrottle[Text] = LineThrottle()
         self._checked_ids: set[str] | None = None
         self._reported_tables: set[tuple[str, str]] = set()
@@ -425,6 +437,18 @@ class _DevSession:
                 line = Text.assemble((f"{block['height']}  ", "bold"), styled_event(event))
                 if self._is_relevant(event) and (everything or self._passes_throttle(event, line)):
                     _print_message(self._output, event, line)
+                    if event["payload"].get("code") == "out_of_fuel":
+                        self._explain_fuel_once()
+
+    def _explain_fuel_once(self) -> None:
+        """Say where the line of a call that ran out of fuel is. Events do not have it, but the nodes log it."""
+        world_dir = world_dir_for_gateway(self._gateway)
+        if self._has_explained_fuel or self._output is Output.json or world_dir is None:
+            return
+        self._has_explained_fuel = True
+        logs = f"{shlex.quote(str(world_dir))}/nodes/*/log"
+        message = f"to see the line: grep 'out of fuel' {logs}\nto start over with more fuel: --fresh --fuel-limit FUEL"
+        console.print(message, style="dim", markup=False)
 
     def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:
         """Return whether to print an event now, or to suppress it because similar ones were just printed.

@@ -24,6 +24,7 @@ from agentworld_core.world.modules.genesis_modules import with_new_version
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.genesis_options import FuelLimit, Seed, genesis_fields
 from agentworld_node.cli.local_worlds import default_base_dir, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Region, Settings, SourceOption
 from agentworld_node.cli.output import print_pairs
@@ -58,6 +59,8 @@ async def fork(
         ),
     ] = None,
     settings: Settings = None,
+    seed: Seed = None,
+    fuel_limit: FuelLimit = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
     bucket: Annotated[
@@ -84,7 +87,7 @@ async def fork(
 
     The fork has new keys and a different name, so actions and blocks of one world are not valid in the other. Agents,
     objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
-    verify`.
+    verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them.
 
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
 
@@ -93,6 +96,7 @@ async def fork(
         agentworld fork --as high-tax --module town.py --set TAX=20
     """
     check_id(name, field="--as")
+    options = genesis_fields(seed, fuel_limit)
     parameters = parse_parameters(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
     world_dir = data or default_base_dir() / name
@@ -110,7 +114,7 @@ async def fork(
         spec: dict[str, Any] = genesis_spec(initial_state, [manifest for manifest, _ in new_modules])
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
-        reading = minimal_manifests(name, genesis=spec)
+        reading = minimal_manifests(name, genesis=spec | options)
         write_fork(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
     return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules])
 

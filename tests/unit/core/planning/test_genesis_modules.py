@@ -12,7 +12,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.messages import genesis_module, pieces_of
 from agentworld_core.planning.artifacts import (
     ArtifactSource,
