@@ -14,8 +14,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import World
-from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
 from agentworld_core.planning.artifacts import (
     ArtifactSource,

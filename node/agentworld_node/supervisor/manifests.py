@@ -19,9 +19,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, WorldModule, parse_manifest
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
-from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
 from agentworld_node.supervisor.access_secrets import access_entries
 from agentworld_node.supervisor.source_dirs import read_source_dir

@@ -18,7 +18,7 @@ from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.membership.directory import check_first_directory, check_threshold
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Genesis, split_modules
@@ -161,7 +161,7 @@ def _with_supported_version(topology: Topology, default_image: str) -> Topology:
     """
     spec = topology.world.spec
     is_pinned = spec.image.reference(default_image) != default_image
-    if not is_pinned or spec.genesis.rules is not None or spec.genesis.max_state_bytes is not None:
+    if not is_pinned or spec.genesis.selects_protocol_version:
         return topology
     parameters = dataclasses.replace(topology.parameters, rules=PINNED_IMAGE_PROTOCOL_VERSION)
     return dataclasses.replace(topology, parameters=parameters)

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_client.keys import generate
 from agentworld_core.ids import peer_id_of
-from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.messages import pieces_of
 from agentworld_core.planning.artifacts import ArtifactSource, find_changed_artifacts
 from agentworld_operator.reconcile.world import REREAD_MS
