@@ -285,8 +285,9 @@ spec:
                   rules:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
                       to upgrade a running world. The default is the newest version, except on Kubernetes, where it is 3 if
-                      the image differs from the operator's and maxStateBytes is omitted. Nodes that do not support the version
-                      exit with the error newer_format. Fixed when the world is created. The default for a new world is 4.
+                      the image differs from the operator's and maxStateBytes, randomSeed and fuelLimit are omitted. Nodes
+                      that do not support the version exit with the error newer_format. Fixed when the world is created. The
+                      default for a new world is 4.
                     type: integer
                     format: int32
                     minimum: 1
@@ -299,6 +300,23 @@ spec:
                     format: int64
                     minimum: 65536
                     maximum: 1099511627776
+                  randomSeed:
+                    description: Seed of the rules' random numbers, for reproducible experiments. The numbers then depend
+                      only on the seed and on the agents' actions, and anyone who knows or guesses the seed can predict them.
+                      If it is omitted, they follow from the hash of the previous block, and a fork keeps its parent's seed.
+                      Requires protocol version 4 or later. Fixed when the world is created.
+                    type: string
+                    maxLength: 256
+                    minLength: 1
+                  fuelLimit:
+                    description: Fuel (computation budget) for one call of a Python rule, or of a module that declares the
+                      highest max_gas. Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as
+                      much, and every validator must be able to execute it. Requires protocol version 4 or later. Fixed when
+                      the world is created.
+                    type: integer
+                    format: int64
+                    minimum: 1000000
+                    maximum: 10000000000
                   parameters:
                     description: Unused. Named parameters for the kernel and the modules, as integers or strings.
                     type: object
@@ -314,6 +332,10 @@ spec:
                   message: rules (the protocol version) must be at least 2 if state is set, and must not be 2 otherwise
                 - rule: '!has(self.maxStateBytes) || !has(self.rules) || self.rules >= 4'
                   message: maxStateBytes requires rules (the protocol version) to be 4 or later
+                - rule: '!has(self.randomSeed) || !has(self.rules) || self.rules >= 4'
+                  message: randomSeed requires rules (the protocol version) to be 4 or later
+                - rule: '!has(self.fuelLimit) || !has(self.rules) || self.rules >= 4'
+                  message: fuelLimit requires rules (the protocol version) to be 4 or later
                 default: {}
               join:
                 description: Join a shared world, which several parties run together, instead of creating a genesis. The name
@@ -6278,8 +6300,8 @@ spec:
             create a new World instead'
           fieldPath: .spec.join
         - rule: '!has(self.spec.join) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules), has(self.spec.genesis.beat),
-            has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.parameters)].exists(given,
-            given)'
+            has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.randomSeed),
+            has(self.spec.genesis.fuelLimit), has(self.spec.genesis.parameters)].exists(given, given)'
           message: 'spec.genesis cannot be combined with spec.join: remove spec.genesis, and pass it to `agentworld bootstrap
             -f`, which creates the genesis for all parties'
           fieldPath: .spec.join

@@ -1,4 +1,4 @@
-"""Log the lines at which rules run out of fuel. A block records only the failure, because lines depend on the engine."""
+"""Log the lines at which rules run out of fuel. A block cannot record them, because they depend on the engine."""
 
 from __future__ import annotations
 
