@@ -14,19 +14,21 @@ from contextlib import suppress
 from pathlib import Path
 
 from agentworld_client.agent import ConnectedAgent
+from agentworld_client.player_requests import WRONG_KEY
 from agentworld_client.util.files import user_data_dir, write_atomically
 from agentworld_client.util.os_errors import system_refused
+from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
 
 
-def current_token(agent: ConnectedAgent, genesis_hash: str) -> str:
+def current_token(agent: ConnectedAgent, key_scope: str) -> str:
     """Return the agent's token. The secret is read each time, so that a renewal also reaches running servers."""
     path = _secret_path(agent)
     material = f"mcp/{agent.id}/".encode() + agent.agent.signer.pem()
     try:
         with suppress(FileNotFoundError, NotADirectoryError):  # the token was never renewed
-            material += genesis_hash.encode() + path.read_bytes()
+            material += key_scope.encode() + path.read_bytes()
     except OSError as error:
         raise system_refused(error, f"cannot read the token secret of {agent.id}", path=path) from error
     return f"{agent.id}.{content_id(material)[:40]}"
@@ -51,10 +53,15 @@ async def create_secret_if_new(agent: ConnectedAgent) -> None:
     """
     if _secret_path(agent).exists():
         return
-    for table in ("agent", "left"):
-        if await agent.client.value(f"{table}/{agent.id}") is not None:
-            return
-    renew_token(agent)
+    try:
+        is_new = (await agent.player.record())["status"] == "unregistered"
+    except AgentWorldError as error:
+        # The server explains a wrong key and a gateway of an older release when it starts.
+        if error.reason != WRONG_KEY and error.code != NotFound.code:
+            raise
+        is_new = False
+    if is_new:
+        renew_token(agent)
 
 
 def _secret_path(agent: ConnectedAgent) -> Path:

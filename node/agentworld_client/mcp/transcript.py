@@ -3,6 +3,9 @@
 The texts are long and may be private, and every node would store them forever, so they stay outside the ledger.
 Instead, the agent periodically "seals" its transcript: it writes the line count and the hash of those lines into an
 object that it owns. The first line of the file names that object. The command line calls transcripts "records".
+
+A model with access to files may read its transcript, so the file holds only data that the agent may see. It names the
+world by its key scope, because the whole hash of the genesis seeds random numbers.
 """
 
 from __future__ import annotations
@@ -22,16 +25,16 @@ from agentworld_client.audit.history import chain_at
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
+from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
 from agentworld_client.util.files import sync_file
 from agentworld_client.util.os_errors import reason_of
+from agentworld_client.visibility import SEAL_TABLE
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE
-
-_PREFIX = "record-"
+from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE, SEAL_PREFIX
 
 StateReader = Callable[[str], Awaitable[Value]]
 """A function that returns the value of a state key, or None if the key does not exist."""
@@ -39,7 +42,7 @@ StateReader = Callable[[str], Awaitable[Value]]
 
 def is_seal_id(object_id: object) -> bool:
     """Return whether an object id is that of a seal: the object in the world that stores a transcript's hash."""
-    return isinstance(object_id, str) and object_id.startswith(_PREFIX)
+    return isinstance(object_id, str) and object_id.startswith(SEAL_PREFIX)
 
 
 class Transcript:
@@ -86,15 +89,16 @@ class Transcript:
             raise InvalidField(
                 "is locked by another process", field=str(self.path), remedy="stop that process first"
             ) from None
-        world_hash = genesis_hash(await self._agent.client.genesis())
-        facts = {"agent": self._agent.id, "genesis_hash": world_hash, **facts}
+        key_scope = (await self._agent.client.player_world())["key_scope"]
+        facts = {"agent": self._agent.id, "key_scope": key_scope, **facts}
         if self.path.stat().st_size:
-            header, sealed = await _verify_seal(self.path, self._agent.client, self._agent.client.value)
+            header = _read_header(self.path, key_scope)
             if header["agent"] != self._agent.id:
                 raise InvalidField(
                     "is the transcript of a different agent", field=str(self.path), value=header["agent"]
                 )
             self._seal_id = header["object"]
+            sealed = _verify_seal(self.path, header, await self._read_own_seal())
             self._sealed_lines = 0 if sealed is None else sealed["lines"]
             self._file.seek(0)
             for line in self._file:
@@ -104,8 +108,14 @@ class Transcript:
                 self._hash_line(line)
         else:
             # The id is derived from the private key, so that no other agent can predict it and create the object first.
-            self._seal_id = _PREFIX + content_id(self._agent.agent.signer.pem() + json.dumps(facts).encode())[:24]
+            self._seal_id = SEAL_PREFIX + content_id(self._agent.agent.signer.pem() + json.dumps(facts).encode())[:24]
         self.write(object=self._seal_id, **facts)
+
+    async def _read_own_seal(self) -> Any:
+        """Return the object that seals this transcript, or None if the agent has not created it yet."""
+        if (await self._agent.player.record())["status"] == "unregistered":
+            return None
+        return (await self._agent.player.rows(SEAL_TABLE, prefix=self._seal_id))["rows"].get(self._seal_id)
 
     def write(self, **entry: Any) -> None:
         """Append one entry as a line of JSON."""
@@ -137,9 +147,7 @@ class Transcript:
                 )
                 self._sealed_lines = lines
             except ActionNotTaken:
-                if (
-                    await self._agent.client.value(f"left/{self._agent.id}") is None
-                ):  # otherwise, seal when the agent returns
+                if (await self._agent.player.record())["status"] != "left":  # otherwise, seal when the agent returns
                     raise
 
     def close(self) -> None:
@@ -168,7 +176,9 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
 
     To verify several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
-    header, sealed = await _verify_seal(path, client, read_state or await state_reader(client))
+    header = _read_header(path, key_scope_of(genesis_hash(await client.genesis())))
+    read_state = read_state or await state_reader(client)
+    sealed = _verify_seal(path, header, await read_state(f"object/{header['object']}"))
     if sealed is None:
         raise HashMismatch(f"the ledger has no hash for this transcript in object {header['object']}", field=str(path))
     actions = number = 0
@@ -198,38 +208,39 @@ async def _actions_in_block(claimed: Any, agent: str, client: WorldSource) -> li
     ]
 
 
-async def _verify_seal(
-    path: Path, client: WorldSource, read_state: StateReader
-) -> tuple[dict[str, Any], dict[str, Any] | None]:
+def _read_header(path: Path, key_scope: str) -> dict[str, Any]:
+    """Return the first line of a transcript. Raises WrongWorld unless it is from the world with this key scope."""
+    with path.open("rb") as file:
+        header = _parse_line(file.readline(), path, 1)
+    if isinstance(header.get("genesis_hash"), str):  # written by version 0.1.0
+        header["key_scope"] = key_scope_of(header["genesis_hash"])
+    if not all(isinstance(header.get(name), str) for name in ("agent", "key_scope", "object")):
+        raise HashMismatch("is not an `agentworld mcp` transcript, or its first line is missing", field=str(path))
+    if header["key_scope"] != key_scope:
+        remedy = "use a separate directory for each world"
+        raise WrongWorld("is a transcript from a different world", field=str(path), remedy=remedy)
+    return header
+
+
+def _verify_seal(path: Path, header: dict[str, Any], seal_object: Any) -> dict[str, Any] | None:
     """Verify a transcript file against its seal: the line count and hash that are stored in the world's state.
 
-    Returns the parsed first line and the seal, which is None if none has been stored yet. Raises HashMismatch if the
-    lines differ, and WrongWorld if the transcript belongs to another world.
+    Returns the seal, or None if none has been stored yet. Raises HashMismatch if the lines differ.
     """
+    if seal_object is None:
+        return None
+    sealed = seal_object["data"] if isinstance(seal_object["data"], dict) else {}
+    count = sealed["lines"] if isinstance(sealed.get("lines"), int) else 0
+    hasher = blake3()
     with path.open("rb") as file:
-        header = _parse_line(line := file.readline(), path, 1)
-        if not all(isinstance(header.get(name), str) for name in ("agent", "genesis_hash", "object")):
-            raise HashMismatch("is not an `agentworld mcp` transcript, or its first line is missing", field=str(path))
-        if header["genesis_hash"] != genesis_hash(await client.genesis()):
-            raise WrongWorld(
-                "is a transcript from a different world",
-                field=str(path),
-                remedy="use a separate directory for each world",
-            )
-        seal_object: Any = await read_state(f"object/{header['object']}")
-        if seal_object is None:
-            return header, None
-        sealed = seal_object["data"] if isinstance(seal_object["data"], dict) else {}
-        hasher = blake3(line)
-        count = sealed["lines"] if isinstance(sealed.get("lines"), int) else 0
-        for _, line in zip(range(1, count), file, strict=False):
+        for _, line in zip(range(count), file, strict=False):
             hasher.update(line)
     if not count or (seal_object["owner"], sealed.get("hash")) != (header["agent"], hasher.hexdigest()):
         message = (
             f"the first {count} lines do not match the hash that {seal_object['owner']} sealed in {header['object']}"
         )
         raise HashMismatch(message, field=str(path), remedy="use the original, unmodified file")
-    return header, {"lines": count, "hash": sealed["hash"]}
+    return {"lines": count, "hash": sealed["hash"]}
 
 
 def _parse_line(line: bytes, path: Path, number: int) -> dict[str, Any]:

@@ -247,4 +247,5 @@ async def test_a_failure_behind_an_mcp_server_reaches_the_program(pond, strict):
         async with world.connect(agent="ada") as ada, serving([ada]) as server, Client(server) as client:
             result = await client.call_tool("pond_divide")
     assert result.is_error
-    assert "ZeroDivisionError" in result.content[0].text
+    assert "a rule failed" in result.content[0].text
+    assert "ZeroDivisionError" not in result.content[0].text, "the text of an error can quote secrets"

@@ -10,8 +10,9 @@ import pytest
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.mcp.player import WorldView, describe_event
+from agentworld_client.mcp.quoting import describe_event
 from agentworld_client.mcp.transcript import Transcript
+from agentworld_client.mcp.watch import WorldWatch
 from agentworld_core.errors import Unauthorized
 from agentworld_core.signing import Ed25519Signer
 
@@ -103,7 +104,7 @@ async def test_helpers_are_hidden_from_rules_and_models(town, text_snapshot):
         world.connect(agent="ada") as me,
     ):
         await dev.register()
-        await (watch := WorldView([me])).start()
+        await (watch := WorldWatch([me])).start()
         assert (await me.act("town.count")).results["town"] == [["ada"], ["ada"]]
         assert (await watch.players["ada"].look()) == text_snapshot
     assert [*world.rows("town", "people")] == ["ada"]
@@ -129,7 +130,7 @@ async def test_departed_agents_name_stays_bound_to_its_key(text_snapshot):
 async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_path, text_snapshot):
     world = World(town)
     async with world.connect(agents=["ada", "bob"]) as (ada, bob):
-        await (watch := WorldView([ada, bob])).start()
+        await (watch := WorldWatch([ada, bob])).start()
         following = asyncio.create_task(watch.follow(lambda: asyncio.sleep(0)))
         record = Transcript(tmp_path / "ada.jsonl", ada)
         try:

@@ -21,7 +21,6 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.extras import need_extra
 from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import InvalidField
-from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.formats import Output, print_json
@@ -95,6 +94,13 @@ async def mcp(
     refusals_as_results: Annotated[
         bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
     ] = False,
+    tools: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="PATTERN",
+            help="Offer only these tools, such as look,town_*. A leading - excludes, as in -speak. Default: all tools.",
+        ),
+    ] = None,
     renew: Annotated[
         bool,
         typer.Option("--renew", help="Revoke the agents' tokens and print new tokens. Without --http, exit afterward."),
@@ -109,18 +115,19 @@ async def mcp(
     interrupted. New agents are registered automatically.
 
     There are two kinds of token. The agents' tokens (--tokens, --renew) admit models to this server. For a world with
-    access control, the server itself needs a gateway token with the role Submit in AGENTWORLD_TOKEN or
-    AGENTWORLD_TOKEN_FILE. Models never see that token.
+    access control, the server itself needs a gateway token with the role Player or Submit in AGENTWORLD_TOKEN or
+    AGENTWORLD_TOKEN_FILE. Models never see that token. With either role, they see only the data that the rules show.
 
     Examples:
         agentworld mcp --agent ada
         agentworld mcp --agent ada,bob --http 0 --record transcripts
+        agentworld mcp --agent ada --tools='-speak,-object_*'
         agentworld mcp --agent ada --http 8000 --host 0.0.0.0 --allow-host mcp.example.com --tokens /tokens
     """
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
 
-    names = [name.strip() for value in agents for name in value.split(",")]
+    names = _split_commas(agents)
     if port is None:
         _check_stdio_options(names, renew=renew, has_http_options=bool(host != DEFAULT_HOST or allow_host or token_dir))
     _check_combinations(model=model, record=record, renew=renew, token_dir=token_dir)
@@ -151,6 +158,7 @@ async def mcp(
                 limit=rate,
                 refusals_as_results=refusals_as_results,
                 wait_to_join=listener is not None,
+                tools=None if tools is None else _split_commas(tools),
             )
         )
         server_task = asyncio.create_task(
@@ -165,6 +173,10 @@ async def mcp(
         else:
             _print_token_files(url_of(listener), {name: str(token_dir / name) for name in names}, output)
         await _until_first_ends(server_task, server.following)
+
+
+def _split_commas(values: list[str]) -> list[str]:
+    return [name.strip() for value in values for name in value.split(",")]
 
 
 def _check_stdio_options(names: list[str], *, renew: bool, has_http_options: bool) -> None:
@@ -197,7 +209,7 @@ def _parse_hosts(host: str, allow_host: list[str], *, has_tokens: bool) -> list[
     if not address.is_loopback and not has_tokens:
         message = "requires --tokens, because generated tokens would be printed to the server's log"
         raise InvalidField(message, field="--host", value=host, remedy="add --tokens DIR, with one file per agent")
-    names = [name.strip() for value in allow_host for name in value.split(",")]
+    names = _split_commas(allow_host)
     for name in names:
         if not re.fullmatch(r"[\w.-]+|\[[0-9a-fA-F:.]+\]", name):
             remedy = "give the exact name without a scheme or port, such as mcp.example.com"
@@ -216,8 +228,8 @@ async def _until_first_ends(server_task: asyncio.Task[None], follower_task: asyn
 
 
 async def _print_renewed_tokens(agents: list[ConnectedAgent], output: Output) -> None:
-    world = genesis_hash(await agents[0].client.genesis())
-    tokens = {agent.id: current_token(agent, world) for agent in agents}
+    key_scope = (await agents[0].client.player_world())["key_scope"]
+    tokens = {agent.id: current_token(agent, key_scope) for agent in agents}
     if output is Output.json:
         print_json({"tokens": tokens})
     else:

@@ -27,6 +27,7 @@ from tests.unit.node.running import PATIENCE
 
 pytestmark = pytest.mark.real_time
 
+_PLAYER_WORLD = MemoryGateway.player_world
 ODD_RULES = """
 from typing import Any, Literal
 from agentworld import on
@@ -117,7 +118,7 @@ async def test_read_tool_hides_helpers_and_transcript_seals(tmp_path, text_snaps
 
 
 async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_path, monkeypatch, text_snapshot):
-    async def unreachable(*_):
+    async def unreachable(*_, **__):
         raise GatewayUnreachable("no answer")
 
     monkeypatch.setattr(mcp_server, "monotonic_ms", lambda: 0)
@@ -125,7 +126,7 @@ async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_p
     async with playing(World(), refusals_as_results=True, record=tmp_path, limit=limit) as call:
         refusals = [await call("object_delete", object_id="none"), await call("agent_move")]
         with monkeypatch.context() as patch:
-            patch.setattr(MemoryGateway, "tip", unreachable)
+            patch.setattr(MemoryGateway, "player_request", unreachable)
             outage = await call("look")
         rate_limited = await call("look")
     answers = [*refusals, outage, rate_limited]
@@ -157,11 +158,11 @@ async def running(monkeypatch):
         await event.wait()
         return await post(gateway, actions, wait)
 
-    async def time(_gateway):
-        return {"paused": not event.is_set()}
+    async def pausable_world(gateway, *arguments, **options):
+        return await _PLAYER_WORLD(gateway, *arguments, **options) | {"paused": not event.is_set()}
 
     monkeypatch.setattr(MemoryGateway, "_post", held_post)
-    monkeypatch.setattr(MemoryGateway, "time", time)
+    monkeypatch.setattr(MemoryGateway, "player_world", pausable_world)
     monkeypatch.setattr(mcp_server, "_PAUSE_CHECK_SECONDS", 0.01, raising=False)
     return event
 
@@ -200,9 +201,6 @@ async def test_server_stopped_during_a_pause_seals_its_transcript_at_the_next_st
 
 
 async def test_handshake_does_not_wait_for_registration_and_a_late_failure_is_raised(running, monkeypatch):
-    async def not_paused(_gateway):
-        return {"paused": False}
-
     async def serve():
         async with world.connect(agent="ada") as ada, serving([ada], wait_to_join=False) as server:
             async with Client(server) as client:
@@ -215,7 +213,7 @@ async def test_handshake_does_not_wait_for_registration_and_a_late_failure_is_ra
         raise Unauthorized("taken")
 
     world = World()
-    monkeypatch.setattr(MemoryGateway, "time", not_paused)
+    monkeypatch.setattr(MemoryGateway, "player_world", _PLAYER_WORLD)
     monkeypatch.setattr(ConnectedAgent, "register", taken)
     running.clear()
     async with asyncio.timeout(PATIENCE):
@@ -261,7 +259,7 @@ async def test_legacy_token_works_until_renewal_and_is_then_rejected_in_forks_to
         status, session = await request(released)
         assert (status, server.tokens["ada"]) == (200, released)
         renew_token(ada)
-        renewed = current_token(ada, server._watch.genesis_hash)
+        renewed = current_token(ada, server._watch.key_scope)
         assert [(await request(token))[0] for token in (released, renewed, server.tokens["bob"])] == [401, 200, 200]
         assert (await request(renewed, "DELETE", session))[0] == 404
     async with over_http(world.fork("other")) as (server, request, _):

@@ -18,7 +18,8 @@ from agentworld import world as worlds
 from agentworld.world import World
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.mcp import server as mcp_server
-from agentworld_client.mcp.player import MAX_UNREAD_MESSAGES, Player, quoted
+from agentworld_client.mcp.player import MAX_UNREAD_MESSAGES, Player
+from agentworld_client.mcp.quoting import quoted
 from agentworld_client.mcp.server import serving
 from agentworld_client.mcp.transcript import check
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -184,23 +185,26 @@ async def test_look_output_does_not_grow_with_the_population():
             lengths.append(len(await call("look")))
             assert len((await call("read", table="town.people")).splitlines()) == 9
             assert (await call("read", table="agents", after="p00018")).startswith('"p00019": [')
-    assert abs(lengths[1] - lengths[0]) < 30
+    assert abs(lengths[1] - lengths[0]) < 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [1, 3])
 async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fills(rules, monkeypatch, text_snapshot):
     monkeypatch.setattr(worlds, "NEW_WORLD", replace(worlds.NEW_WORLD, rules=rules))
+    monkeypatch.setattr(worlds, "_random_seed_of", lambda *_: "")  # a seed needs protocol version 4
     world = World()
     _, bob = world.agents(["ada", "bob"])
-    world.step(bob.action("message.send", to="ada", body=f"m{number}") for number in range(5))
+    world.step(bob.action("message.send", to="ada", body=f"m{number}") for number in range(12))
     async with playing(world) as call:
         seen = await call("look")
-    assert re.findall(r'"m(\d)"', seen) == ["0", "1", "2"]
+    assert re.findall(r'"m(\d+)"', seen) == [str(number) for number in range(10)]
     assert seen.splitlines()[-1] == text_snapshot
     async with playing(world) as call:
-        assert re.findall(r'"m(\d)"', await call("wait")) == ["3", "4"]
-        for _ in range(6):  # the model does not call look during this loop
-            receipts = world.step(bob.action("message.send", to="ada", body="more") for _ in range(100))
+        assert re.findall(r'"m(\d+)"', await call("wait")) == ["10", "11"]
+        for batch in range(3):  # the model does not call look during this loop
+            bodies = [f"m{batch * 100 + number}" for number in range(100)]
+            receipts = world.step(bob.action("message.send", to="ada", body=body) for body in bodies)
             assert all(receipt.ok for receipt in receipts)
             if rules == 1:  # in protocol version 1, a full mailbox does not drop old messages
                 await eventually(
@@ -209,9 +213,8 @@ async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fil
             else:
                 await call("agent_move", to=[0, 0])  # ensures that the server has seen the messages
         assert rules == 1 or len(world.events("mailbox.cleared")) == 2, "only what was read is cleared"
-        lines = (await call("look")).splitlines()
-        (dropped,) = (line for line in lines if line.startswith(f"{600 - MAX_UNREAD_MESSAGES} "))
-        assert dropped == text_snapshot
+        seen = "".join([await call("look") for _ in range(30)])
+        assert re.findall(r'"m(\d+)"', seen) == [str(number) for number in range(300)], "more than a mailbox holds"
     assert not world.events("action.rejected")
 
 

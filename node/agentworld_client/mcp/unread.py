@@ -1,0 +1,153 @@
+"""Track the events that one agent's model has not been shown yet.
+
+A cursor walks through the events that the agent may see, and sorts them into backlogs, so that a flood of public events
+cannot bury a message. A backlog buffers only its oldest events and counts the rest. When the buffer runs low, it reads
+those from the gateway again. Memory is therefore bounded, although no event is dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.errors import GatewayError
+from agentworld_client.events import Event, concerned
+from agentworld_client.mcp.quoting import describe_event
+from agentworld_core.world.events import ACTION_REJECTED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
+
+PAGE_EVENTS, PAGE_CHARACTERS = 10, 4000
+"""A page ends after this many events, or with the event that reaches this length. An event is never cut."""
+BUFFERED_EVENTS = 64
+MAX_REQUESTS = 64
+"""The number of pages that one tool call fetches from the gateway to find events."""
+
+# The server registers the agent and clears its mailbox, and a refusal is already in the result of the tool call.
+_ROUTINE_KINDS = (AGENT_REGISTERED, MAILBOX_CLEARED, ACTION_REJECTED)
+_HISTORY_PRUNED = "history_pruned"
+
+Position = tuple[int, int]
+"""The height of an event, and its number among the events of that block that the agent may see."""
+
+
+def position_of(event: Event) -> Position:
+    """Return the position by which an agent's events are ordered."""
+    return event.height, event.event_id
+
+
+def is_news(event: Event) -> bool:
+    """Return whether a model is told about an event that its agent may see."""
+    return event.kind not in _ROUTINE_KINDS
+
+
+class Backlog:
+    """The unread events of one category, oldest first. Its length includes the events that are not buffered."""
+
+    def __init__(self) -> None:
+        self.buffer = deque[Event]()
+        self.unbuffered = 0
+        self.resume_at: Position = (0, 0)
+        """The position of the first event that is not buffered."""
+        self._latest = deque[Event](maxlen=PAGE_EVENTS)
+
+    def __len__(self) -> int:
+        return len(self.buffer) + self.unbuffered
+
+    def add(self, event: Event) -> None:
+        """Append an event, or only count it if the buffer is full."""
+        self._latest.append(event)
+        if not self.unbuffered and len(self.buffer) < BUFFERED_EVENTS:
+            self.buffer.append(event)
+            return
+        if not self.unbuffered:
+            self.resume_at = position_of(event)
+        self.unbuffered += 1
+
+    def pop_page(self) -> list[tuple[Event, str]]:
+        """Remove the oldest events that fit on a page, and return each with its line of text."""
+        page: list[tuple[Event, str]] = []
+        while self.buffer and len(page) < PAGE_EVENTS and sum(len(line) for _, line in page) < PAGE_CHARACTERS:
+            event = self.buffer.popleft()
+            page.append((event, describe_event(event)))
+        return page
+
+    def skip_to_latest(self) -> int:
+        """Discard all events except the last page, and return how many were discarded."""
+        skipped = max(len(self) - len(self._latest), 0)
+        if skipped:
+            self.buffer, self.unbuffered = deque(self._latest), 0
+        return skipped
+
+
+class UnreadEvents:
+    """The backlogs of one agent, and the cursor that fills them. Hold ``lock`` while calling the async methods."""
+
+    def __init__(self, me: ConnectedAgent):
+        self._me = me
+        self.messages, self.own, self.personal, self.public = Backlog(), Backlog(), Backlog(), Backlog()
+        self.lock = asyncio.Lock()
+        self.next_height = 1
+        """The first block that the cursor has not read."""
+        self.is_behind = False
+        """Whether the last call of ``catch_up`` stopped before the latest block."""
+        self.losses: list[str] = []
+        """Sentences about events that the gateway had pruned before they were shown."""
+        self._last_preloaded = 0
+
+    def preload_message(self, event: Event) -> None:
+        """Add a message from the mailbox, which may be older than the cursor and so cannot be read again."""
+        self.messages.buffer.append(event)
+        self._last_preloaded = event.payload["sequence"]
+
+    def backlog_of(self, event: Event) -> Backlog | None:
+        """Return the backlog that an event belongs to, or None if it is not shown."""
+        if not is_news(event):
+            return None
+        if event.kind == MESSAGE_SENT and event.payload["to"] == self._me.id:
+            return self.messages if event.payload["sequence"] > self._last_preloaded else None
+        if event.caused_by:  # a player sees only the ids of its own actions
+            return self.own
+        return self.personal if self._me.id in concerned(event.kind, event.payload) else self.public
+
+    async def catch_up(self, take: Callable[[Event], None]) -> None:
+        """Move the cursor to the latest block, and pass each event on the way to ``take``."""
+        for _ in range(MAX_REQUESTS):
+            try:
+                page = await self._me.player.events(self.next_height)
+            except GatewayError as error:
+                if error.reason != _HISTORY_PRUNED:
+                    raise
+                height = (await self._me.client.player_world())["height"]
+                self.losses.append(f"The events of blocks {self.next_height} to {height} are no longer available.")
+                page = {"events": [], "next": height + 1, "height": height}
+            for event in page["events"]:
+                take(Event.from_json(event))
+            self.next_height = max(self.next_height, page["next"])  # another gateway may lag behind the last one
+            self.is_behind = page["next"] <= page["height"]
+            if not self.is_behind:
+                return
+
+    async def refill(self, backlog: Backlog) -> None:
+        """Read the next events of a backlog from the gateway, if its buffer has less than a page."""
+        for _ in range(MAX_REQUESTS):
+            if not backlog.unbuffered or len(backlog.buffer) >= PAGE_EVENTS:
+                return
+            try:
+                page = await self._me.player.events(backlog.resume_at[0])
+            except GatewayError as error:
+                if error.reason != _HISTORY_PRUNED:
+                    raise
+                self.losses.append(f"{backlog.unbuffered} unread events or messages are no longer available.")
+                backlog.unbuffered = 0
+                return
+            resume_at = (page["next"], 0)
+            for event in map(Event.from_json, page["events"]):
+                if position_of(event) < backlog.resume_at or self.backlog_of(event) is not backlog:
+                    continue
+                if not backlog.unbuffered or len(backlog.buffer) >= BUFFERED_EVENTS:
+                    resume_at = position_of(event)
+                    break
+                backlog.buffer.append(event)
+                backlog.unbuffered -= 1
+            backlog.resume_at = max(backlog.resume_at, resume_at)

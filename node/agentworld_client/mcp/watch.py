@@ -1,0 +1,149 @@
+"""Follow the facts about a world that all players share: its height, its description and whether it is paused."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from itertools import dropwhile, repeat
+from typing import Any
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.errors import GatewayError, GatewayUnreachable, is_denied
+from agentworld_client.mcp.player import READ_ONLY_TOOLS, SECONDS_PER_CHECK, Player
+from agentworld_client.player_requests import WRONG_KEY
+from agentworld_client.transport import MAX_BACKOFF_SECONDS
+from agentworld_core.errors import AgentWorldError, Unsupported, WrongWorld
+from agentworld_core.world.state import MAILBOX_EVICTION, AgentCount, start_positions
+
+log = logging.getLogger(__name__)
+
+_LONG_POLL_SECONDS = 20
+_SPREAD_POSITIONS = 3
+"""The first protocol version in which new agents start at different positions."""
+
+
+class WorldWatch:
+    """The players of one process, and a single long poll that tells all of them about new blocks.
+
+    It holds no state of the world. Each player reads its own view and events on demand, with requests that its key
+    signs. All agents must use the same client.
+    """
+
+    def __init__(self, agents: Sequence[ConnectedAgent]):
+        self.client = agents[0].client
+        self.players = {agent.id: Player(agent, self) for agent in agents}
+        self.height = self.rules = 0
+        self.key_scope = ""
+        """The name that tells this world from others with the same id."""
+        self.description: dict[str, Any] = {}
+        self.offered: Collection[str] = READ_ONLY_TOOLS
+        """The tools that a text may tell a model to call."""
+        self.waiting = 0
+        """The number of calls of the tool ``wait`` that are in progress."""
+        self._updated = asyncio.Condition()
+
+    async def start(self) -> None:
+        """Load the description and the mailboxes, and then register the new agents."""
+        await self.load()
+        await self.register()
+
+    async def load(self) -> None:
+        """Load the description and the mailboxes. Call this before ``register``, to which rules may react.
+
+        Raises Unsupported if the gateway's release has no routes for players.
+        """
+        try:
+            await self.refresh()
+        except GatewayError as error:
+            if error.code != "not_found":
+                raise
+            remedy = "upgrade the gateway to 0.2.0 or later, or run `agentworld mcp` from the gateway's release"
+            raise Unsupported("has no routes for players (/v1/player)", field="gateway", remedy=remedy) from None
+        await asyncio.gather(*(player.start_after(self.height) for player in self.players.values()))
+
+    async def register(self) -> None:
+        """Register the agents that are not in the world. In a paused world, this waits until it resumes."""
+        spots = await self._start_positions()
+        await asyncio.gather(*(player.me.register(*next(spots)) for player in self.players.values()))
+
+    async def _start_positions(self) -> Iterator[tuple[int, int]]:
+        """Return successive start positions. Agents that register at the same time would all be given the first."""
+        try:
+            record = await next(iter(self.players.values())).me.player.record()
+        except AgentWorldError as error:
+            if error.reason != WRONG_KEY:
+                raise
+            return repeat((0, 0))  # registering explains the error better
+        if record["rules"] < _SPREAD_POSITIONS:
+            return repeat((0, 0))
+        return dropwhile(lambda spot: [*spot] != record["start_position"], start_positions(AgentCount(), 0, 0))
+
+    async def refresh(self, *, wait_s: int = 0) -> bool:
+        """Update the height and the description, and return whether the world is paused.
+
+        Wait up to ``wait_s`` seconds for a new block. Raises WrongWorld if the gateway serves a different world now.
+        """
+        world = await self.client.player_world(after=self.height if wait_s else None, wait_s=wait_s)
+        if self.key_scope not in ("", world["key_scope"]):
+            remedy = "restart the MCP server to join that world"
+            raise WrongWorld("now serves a different world", field="gateway", remedy=remedy)
+        self.key_scope = world["key_scope"]
+        if world["height"] >= self.height:  # concurrent responses may arrive out of order
+            self.height, self.rules = world["height"], world["rules"]
+            if world["description"] != self.description:
+                self.description = world["description"]
+            await self.wake()
+        return world["paused"] is True
+
+    async def is_paused(self) -> bool:
+        """Return whether the world is paused."""
+        try:
+            return await self.refresh()
+        except (GatewayError, GatewayUnreachable):
+            # If the gateway is down instead, the request that the caller is waiting for reports that.
+            return False
+
+    async def follow(self, changed: Callable[[], Awaitable[None]]) -> None:
+        """Follow the world indefinitely, through any outage, and await ``changed`` whenever its description changes.
+
+        Raises WrongWorld if the gateway starts to serve a different world, and GatewayError if it denies access.
+        """
+        reported, is_down = self.description, False
+        while True:
+            try:
+                if self.rules < MAILBOX_EVICTION:
+                    await self._make_room_in_mailboxes()
+                await self.refresh(wait_s=_LONG_POLL_SECONDS)
+                is_down = False
+            except (GatewayError, GatewayUnreachable) as error:
+                if is_denied(error):
+                    raise
+                if not is_down:
+                    log.warning("lost the connection to the world, and will keep trying: %s", error)
+                is_down = True
+                await asyncio.sleep(MAX_BACKOFF_SECONDS)
+            if self.description is not reported:
+                reported = self.description
+                await changed()
+
+    async def _make_room_in_mailboxes(self) -> None:
+        """Keep the mailboxes from filling up, because in older protocol versions they then refuse new messages."""
+        height = -1
+        while height < self.height:  # a tool call may advance the height, and the next long poll would miss that block
+            height = self.height
+            for player in self.players.values():
+                await player.make_room()
+                await asyncio.sleep(SECONDS_PER_CHECK)
+
+    async def wake(self) -> None:
+        """Make the callers of ``until`` check their conditions again."""
+        async with self._updated:
+            self._updated.notify_all()
+
+    async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
+        """Wait until the condition ``holds`` is true, or for at most ``seconds``. It is checked after each block."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds), self._updated:
+                await self._updated.wait_for(holds)
