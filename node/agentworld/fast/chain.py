@@ -1,0 +1,232 @@
+"""The chain of a fast world: it executes actions like ``MemoryChain``, but builds no signed blocks."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, cast
+
+from agentworld.chain import MemoryChain
+from agentworld.failures import Reporter, find_failures
+from agentworld.fast.actions import AnyAction, FastAction, to_envelope
+from agentworld.fast.draft import FastDraft, LiveTree
+from agentworld.fast.journal import NO_HASH, Executed, FastBlock, Journal, Receipts
+from agentworld.fast.scripts import FastSandbox
+from agentworld.fast.shortcut import Shortcut
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
+from agentworld_core.ledger.chain import ChainState, governance_of
+from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, WorldEvent
+from agentworld_core.signing import Signer, key_id_of
+from agentworld_core.world.actions import make_action
+from agentworld_core.world.events import STEP_STARTED, set_next_event_id
+from agentworld_core.world.kernel import StepInput, StepRun
+from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, MODULE_CALL_FAILED, STEP_BEAT
+from agentworld_core.world.modules.governance import GOVERNANCE_KINDS, expired_effect_events
+from agentworld_core.world.modules.module_table import last_beat, open_table
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.modules.state_records import PreviousRecord, RowTotals
+from agentworld_core.world.state import SeedRecord
+from agentworld_core.world.tree import Tree
+
+
+class _Head:
+    """The newest block of a fast chain, with the attributes of ``ChainState`` that an in-process world reads."""
+
+    def __init__(self, first: ChainState, draft: FastDraft):
+        self.world_id, self.genesis_hash, self.parameters = first.world_id, first.genesis_hash, first.parameters
+        self.directories, self.sandbox = first.directories, first.sandbox
+        self.height, self.time_ms, self.block_hash = 0, first.time_ms, NO_HASH
+        self._draft = draft
+
+    @property
+    def tree(self) -> Tree:
+        return LiveTree(self._draft)
+
+    @property
+    def state_root(self) -> str:
+        return self._draft.tree().root
+
+
+class FastChain(MemoryChain):
+    """Executes the actions of each commit in one block, however many there are.
+
+    With ``record`` false, a commit drops the earlier blocks, except for those of the same ``step``.
+    """
+
+    def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None, *, reporter: Reporter, record: bool):
+        super().__init__(genesis, signer, sandbox, reporter=reporter)
+        self.record = record
+        self._first_tree = _without_rollback(self.state.tree)
+        self._governance = governance_of(genesis.directory)
+        self._draft = FastDraft(self._first_tree)
+        self._head = _Head(self.state, self._draft)
+        self._journal = Journal()
+        self._shortcut: Shortcut | None = None
+        self._is_in_step = self._is_in_block = False
+        self.state, self.blocks = cast("ChainState", self._head), cast("Any", self._journal)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**super().__getstate__(), "_shortcut": None}  # it refers to the functions of the scripts
+
+    def state_at(self, height: int | None) -> Tree:
+        if height is None or height == self._head.height:
+            return self._head.tree
+        if not 0 <= height < self._head.height:
+            raise InvalidField(f"must be from 0 to {self._head.height}", field="height", value=height)
+        if not self.record:
+            remedy = "read the state after each step, or pass record=True"
+            message = "a world with record=False keeps only its current state"
+            raise NotAvailable(message, field="height", value=height, remedy=remedy)
+        start, tree = self._replayed or (0, self._first_tree)
+        if start > height:
+            start, tree = 0, self._first_tree
+        for block in self._journal.kept[start:height]:
+            tree = tree.update(block.records | {key.encode(): data for key, data in block.rows.items()})
+        self._replayed = height, tree
+        return tree
+
+    def refusal(self, action: AnyAction, registering: Collection[str] = ()) -> AgentWorldError | None:
+        if isinstance(action, FastAction) and self._shortcut is not None and self._shortcut.admits(action):
+            return None
+        return super().refusal(to_envelope(action), registering)
+
+    def actions_at(self, height: int) -> Sequence[AnyAction]:
+        """Return the actions of a block."""
+        return self._journal.at(height).actions
+
+    def events_since(self, height: int, is_wanted: Callable[[str], bool]) -> Iterator[WorldEvent]:
+        """Yield the events from a height on. Built-in kinds for which ``is_wanted`` is false may be left out."""
+        for block in self._journal.since(height):
+            yield from block.events(is_wanted)
+
+    @contextmanager
+    def step(self) -> Iterator[None]:
+        """Keep the blocks of all commits inside this context together."""
+        if not self.record:
+            self._journal.forget()
+        self._is_in_step = True
+        try:
+            yield
+        finally:
+            self._is_in_step = False
+
+    def commit(self, actions: Sequence[AnyAction], *, time_ms: int) -> tuple[Receipt, ...]:
+        self._check(actions)
+        if not self.record and not self._is_in_step:
+            self._journal.forget()
+        block = FastBlock(self._head.world_id, self._head.height + 1, time_ms, actions)
+        self._is_in_block = True
+        events, undelivered = self._execute(block)
+        block.records, block.rows = self._draft.end_block()
+        self._journal.kept.append(block)
+        self._head.height, self._head.time_ms = block.height, time_ms
+        self._is_in_block = False
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        receipts = Receipts(block)
+        if any(event.kind == MODULE_CALL_FAILED for event in events):
+            self.reporter.report_failures(find_failures(block.bundle(), events, {}), receipts)
+        self.reporter.report_undelivered(undelivered)
+        return cast("tuple[Receipt, ...]", receipts)
+
+    def _check(self, actions: Sequence[AnyAction]) -> None:
+        """Raise an error if the chain cannot execute these actions."""
+        if self._is_in_block:
+            raise NotAvailable(
+                f"this fast world was interrupted within block {self._head.height + 1}, and cannot undo its changes",
+                remedy="create the world again, or continue from an earlier copy",
+            )
+        world_id = self._head.world_id
+        for action in actions:
+            if action.world_id != world_id:
+                raise WrongWorld("the action belongs to a different world", field="world_id", value=action.world_id)
+            if action.action_kind in GOVERNANCE_KINDS and key_id_of(action.public_key) in self._governance.key_ids:
+                remedy = "change the rules with fork(), or use a world without fast=True"
+                raise NotAvailable("a fast world has no governance", value=action.action_kind, remedy=remedy)
+
+    def _execute(self, block: FastBlock) -> tuple[list[WorldEvent], list[tuple[str, str]]]:
+        """Execute a block as ``kernel.step`` does. Return the events of the kernel, and the undelivered events."""
+        run = _FastRun(self._first_tree, block, self._head.sandbox, self._draft, self._governance)
+        run.begin(self._head.tree)
+        block.head = run.events[:]
+        shortcut = self._open_shortcut()
+        while len(block.outcomes) < len(block.actions):
+            if shortcut is not None:
+                run.next_event += shortcut.execute(block)
+            if len(block.outcomes) < len(block.actions):
+                action = to_envelope(block.actions[len(block.outcomes)])
+                self._draft.release(action.actor_id)
+                block.outcomes.append(run.execute_alone(action))
+        if run.draws is not None:
+            block.draws = run.draws.changed
+        if block.counts or block.draws or run.used_nonces:
+            run.next_event += 1  # the journal builds the event nonces.used on demand
+        set_next_event_id(self._draft, run.next_event)
+        undelivered = [] if run.modules is None else [*run.modules.undelivered]
+        run.modules = None  # this breaks a reference cycle
+        return run.events, undelivered
+
+    def _open_shortcut(self) -> Shortcut | None:
+        """Return the shortcut, or None if the world has no scripts."""
+        if self._shortcut is None and isinstance(sandbox := self._head.sandbox, FastSandbox):
+            table, seed = open_table(self._first_tree), SeedRecord.read(self._first_tree)
+            if table is not None and seed is not None:
+                self._shortcut = Shortcut(self._draft, table, sandbox, seed.digest)
+        return self._shortcut
+
+
+_PLACEHOLDER = make_action(world_id="none", actor_id="none", kind="none", payload={}, nonce=0, timestamp_ms=0)
+
+
+class _FastRun(StepRun):
+    """The kernel's execution of one block, which receives only some of the block's actions, one at a time.
+
+    A real world would split the actions over several blocks to stay within a block's budget. Here each action gets
+    the whole budget instead.
+    """
+
+    def __init__(self, tree: Tree, block: FastBlock, sandbox: Sandbox | None, draft: FastDraft, governance: Any):
+        self._current = [_PLACEHOLDER]
+        self._time_ms = block.time_ms
+        step_input = StepInput(
+            height=block.height,
+            time_ms=block.time_ms,
+            prev_block_hash=NO_HASH,
+            actions=self._current,
+            governance=governance,
+        )
+        super().__init__(tree, step_input, sandbox, draft=draft)
+
+    def begin(self, tree: Tree) -> None:
+        """Emit and deliver the events that precede the actions. ``tree`` is the state before the block."""
+        beat, expired = last_beat(tree), [*expired_effect_events(tree, self.tick)]
+        self.emit(STEP_STARTED, {"time_ms": self._time_ms})
+        if beat is not None and self._time_ms >= beat.due_ms:
+            beat = beat.next(self._time_ms)
+            self.emit(STEP_BEAT, {"beat": beat.beat, "due_ms": beat.due_ms})
+        for event in expired:
+            self.emit(*event)
+        self.deliver_events()
+
+    def execute_alone(self, action: ActionEnvelope) -> Executed:
+        """Execute one action with a new budget."""
+        self._current[0] = action
+        self._triggers.clear()
+        if self.modules is not None:
+            self.modules.renew_budget()
+        first_event, first_nonce = len(self.events), len(self.used_nonces)
+        receipt = self.execute_action(0, action)
+        return Executed(receipt, self.events[first_event:], self.used_nonces[first_nonce:])
+
+
+def _without_rollback(tree: Tree) -> Tree:
+    """Mark the rows of replaced modules as too changed for a rollback, because the shortcut keeps no old rows."""
+    changes: dict[bytes, bytes | None] = {}
+    for key, _ in tree.items(PreviousRecord.key()):
+        module_id = key.decode().partition("/")[2]
+        totals = RowTotals.read(tree, module_id) or RowTotals()
+        changes[RowTotals.key(module_id)] = dataclasses.replace(totals, changed=MAX_ROLLBACK_ROWS + 1).encode()
+    return tree.update(changes)

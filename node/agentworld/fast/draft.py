@@ -1,0 +1,216 @@
+"""The mutable state of a fast world.
+
+The kernel keeps its state in a tree, and every action changes a few rows, a nonce and a counter. Updating the tree for
+each of them would cost more than the rule. These three therefore live in dicts, and move into the tree only when
+something reads them there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from agentworld_client.submit import Agent
+from agentworld_core.world.modules.state_records import RowRecord
+from agentworld_core.world.state import AgentRecord, DrawRecord, NonceWindow, Record, StateDraft
+from agentworld_core.world.tree import Entry, Tree
+
+_ROWS = b"row/"
+ACTOR_PREFIXES = (b"nonce/", b"draws/")
+"""The start of the keys of the records that an ``Actor`` holds."""
+_MIN_CACHED_ROWS = 1024
+
+
+class RowCache(dict[str, bytes | None]):
+    """The current encoding of rows by state key, or None for a missing row. Other rows are loaded from ``tree``."""
+
+    tree: Tree
+
+    def __missing__(self, key: str) -> bytes | None:
+        data = self[key] = self.tree.get(key.encode())
+        return data
+
+
+class Actor:
+    """A registered agent's lowest usable nonce and its counters for random numbers, while they are not in the tree."""
+
+    __slots__ = ("agent", "counters", "next_nonce")
+
+    def __init__(self, agent: Agent, next_nonce: int, counters: dict[str, int]):
+        self.agent = agent
+        self.next_nonce = next_nonce
+        self.counters = counters
+
+
+class FastDraft(StateDraft):
+    """A draft that spans all blocks of a world.
+
+    To change an existing row without the kernel, set it in both ``rows`` and ``written``. ``actors`` has the agents
+    whose records are outdated, by id. Call ``release`` before the kernel executes an action of one of them.
+    """
+
+    def __init__(self, base: Tree):
+        super().__init__(base)
+        self.rows = RowCache()
+        self.rows.tree = base
+        self.written: dict[str, bytes | None] = {}
+        self.actors: dict[str, Actor] = {}
+        self._unsaved_rows: dict[str, bytes | None] = {}
+        self._rows_of_block: dict[str, bytes | None] = {}
+        self._row_undo_log: dict[str, bytes | None] = {}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return FastDraft, (self.tree(),)
+
+    def mark(self) -> None:
+        super().mark()
+        self._row_undo_log = {}
+
+    def undo(self) -> None:
+        super().undo()
+        self.rows.update(self._row_undo_log)
+        self.written.update(self._row_undo_log)
+        self._row_undo_log = {}
+
+    def encoded(self, kind: type[Record], name: str | int, second: str | int = "", *, key: bytes = b"") -> bytes | None:
+        if kind is RowRecord:
+            return self.rows[f"row/{name}/{second}"]
+        return super().encoded(kind, name, second, key=key)
+
+    def _change(self, record_id: tuple[type[Record], str | int, str | int], record: Record | None) -> None:
+        kind, name, second = record_id
+        if kind is RowRecord:
+            key = f"row/{name}/{second}"
+            self._row_undo_log.setdefault(key, self.rows[key])
+            self.rows[key] = self.written[key] = None if record is None else record.encode()
+            return
+        if kind is AgentRecord and record is None:
+            self.release(str(name))
+        super()._change(record_id, record)
+
+    def tree_with(self, kinds: Iterable[type[Record]]) -> Tree:
+        kinds = tuple(kinds)
+        if RowRecord in kinds:
+            self._save_rows()
+        return super().tree_with(kinds)
+
+    def tree(self) -> Tree:
+        """Return the whole state. Call this only between blocks."""
+        return self.tree_for(b"")
+
+    def tree_for(self, prefix: bytes) -> Tree:
+        """Return a tree in which at least the keys with this prefix are current. Call this only between blocks."""
+        if _overlaps(prefix, _ROWS):
+            self._save_rows()
+        if self.actors and any(_overlaps(prefix, other) for other in ACTOR_PREFIXES):
+            for actor_id in [*self.actors]:
+                self.release(actor_id)
+        self._save_records()
+        return self._base
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the current value of a state key. Call this only between blocks."""
+        if key.startswith(_ROWS):
+            return self.rows.get(key.decode(errors="replace"), self._base.get(key))
+        if key.startswith(ACTOR_PREFIXES):
+            self.release(key.decode(errors="replace").split("/")[1])
+        self._save_records()
+        return self._base.get(key)
+
+    def hold(self, agent: Agent) -> Actor | None:
+        """Move an agent's records into ``actors``. Return None unless it is registered with this key."""
+        actor_id, signer = agent.actor_id, agent.signer
+        self.release(actor_id)
+        record = self.record(AgentRecord, actor_id)
+        window, draws = self.record(NonceWindow, actor_id, signer.key_id), self.record(DrawRecord, actor_id)
+        if record is None or record.public_key != signer.public_key:
+            return None
+        counters = {} if draws is None else {**draws.counters}
+        actor = self.actors[actor_id] = Actor(agent, 0 if window is None else window.next_free, counters)
+        return actor
+
+    def release(self, actor_id: str) -> None:
+        """Write an agent's nonce and counters back into its records. A refusal does not undo this."""
+        actor = self.actors.pop(actor_id, None)
+        if actor is None:
+            return
+        undo_log, self._undo_log = self._undo_log, None
+        if actor.next_nonce:
+            self.put(NonceWindow(actor.next_nonce), actor_id, actor.agent.signer.key_id)
+        if actor.counters:
+            self.put(DrawRecord(actor.counters), actor_id)
+        self._undo_log = undo_log
+
+    def end_block(self) -> tuple[dict[bytes, bytes | None], dict[str, bytes | None]]:
+        """Return the records and the rows that the block has changed, by state key. Actors are not included."""
+        self._collect_rows()
+        rows, self._rows_of_block, self._row_undo_log = self._rows_of_block, {}, {}
+        records = self._save_records()
+        # Rules that use ever new keys, such as the numbers of orders, would otherwise fill the cache with deleted rows.
+        if len(self.rows) > _MIN_CACHED_ROWS + 2 * self._base.count:
+            self._save_rows()
+            self.rows.clear()
+        return records, rows
+
+    def _collect_rows(self) -> None:
+        self._unsaved_rows.update(self.written)
+        self._rows_of_block.update(self.written)
+        self.written.clear()
+
+    def _save_rows(self) -> None:
+        self._collect_rows()
+        if self._unsaved_rows:
+            changes = {key.encode(): data for key, data in self._unsaved_rows.items()}
+            saved = self._base.update(changes)
+            self._scan_tree = saved if self._scan_tree is self._base else self._scan_tree.update(changes)
+            self._base = self.rows.tree = saved
+            self._unsaved_rows = {}
+
+    def _save_records(self) -> dict[bytes, bytes | None]:
+        if not self.changed:
+            return {}
+        changes = {
+            kind.key(name, second): None if record is None else record.encode()
+            for (kind, name, second), record in self.changed.items()
+        }
+        StateDraft.__init__(self, self._base.update(changes))
+        self.rows.tree = self._base
+        return changes
+
+
+def _overlaps(prefix: bytes, other: bytes) -> bool:
+    """Return whether some key starts with both prefixes."""
+    return prefix.startswith(other) or other.startswith(prefix)
+
+
+class LiveTree(Tree):
+    """The current state of a fast world, as a tree that follows later changes.
+
+    Reading a key or a prefix updates only that part of the real tree. Instances for one world are equal, so the kernel
+    finds its cached table of modules without hashing the state.
+    """
+
+    __slots__ = ("_draft",)
+
+    def __init__(self, draft: FastDraft):
+        self._draft = draft
+
+    @property
+    def _node(self) -> Any:  # type: ignore[override]
+        return self._draft.tree()._node  # noqa: SLF001 - the inherited methods read this
+
+    @property
+    def native_root(self) -> Any:  # type: ignore[override]
+        return self._draft.tree().native_root
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, LiveTree) and other._draft is self._draft
+
+    def __hash__(self) -> int:
+        return id(self._draft)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._draft.get(key)
+
+    def items(self, prefix: bytes = b"", *, after: bytes = b"") -> Iterator[Entry]:
+        return self._draft.tree_for(prefix).items(prefix, after=after)

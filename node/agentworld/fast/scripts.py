@@ -1,0 +1,243 @@
+"""Rule scripts that stay loaded in this interpreter.
+
+A module starts every call from the same memory, and a native run imitates that by executing the script again. Here the
+script runs once, so a global variable that a rule changes keeps its value. ``changed_globals`` finds such variables.
+"""
+
+from __future__ import annotations
+
+import ast
+import bdb
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from agentworld import Refused, Rows, Script
+from agentworld.fast.encoding import NESTING, read, write
+from agentworld.native import NativeScript, running
+from agentworld.values import Reading, alone, calls, kept
+from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Readable, Sandbox
+from agentworld_core.world.tree import MAX_KEY_BYTES
+
+_PLAIN_TYPES = (int, float, str, bytes, list, tuple, dict, set, type(None))
+
+
+class _UncachedRows:
+    def __init__(self, world: Readable):
+        self._world = world
+
+    def __getitem__(self, key: str) -> bytes | None:
+        return self._world.read(key.encode())
+
+
+class FastReading(Reading):
+    """The cache of one call, with ``stored``: the encoding that each row had before the call, by state key."""
+
+    def __init__(self, world: Readable, stored: Mapping[str, bytes | None] | None = None):
+        super().__init__(world)
+        self.stored = _UncachedRows(world) if stored is None else stored
+
+
+class _FastRows(Rows):
+    """A table whose most frequent operations use the cache of the call directly. ``Rows`` raises all errors.
+
+    The methods repeat a few lines, because one more Python call for each row would slow down an action by a tenth.
+    """
+
+    def get(self, key: str, default: Any = None) -> Any:
+        try:
+            call: Any = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().get(key, default)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            data = call.had[state_key] = call.stored[state_key]
+            row = now[state_key] = None if data is None else read(data)[0]
+        return default if row is None else row
+
+    def __getitem__(self, key: str) -> Any:
+        try:
+            call: Any = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().__getitem__(key)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            data = call.had[state_key] = call.stored[state_key]
+            row = now[state_key] = None if data is None else read(data)[0]
+        if row is None:
+            raise KeyError(key)
+        return row
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key) is not None
+
+    def setdefault(self, key: str, default: Any) -> Any:
+        row = self.get(key)
+        if row is None:
+            row = self[key] = default
+        return row
+
+    def __setitem__(self, key: str, row: Any) -> None:
+        if row is not None and calls and type(key) is str and not self._module:
+            state_key = self._prefix + key
+            if len(state_key) <= MAX_KEY_BYTES and state_key.isascii():
+                calls[-1].now[state_key] = row
+                return
+        super().__setitem__(key, row)
+
+
+_FastRows.__name__ = Rows.__name__  # error messages name the class
+
+
+class ResidentScript(NativeScript):
+    """A script that is executed once, and then called many times.
+
+    ``is_resident`` is false if a function imports a local file. That import works only while the script is being
+    executed, so such a script is executed for each call, as in a native run.
+    """
+
+    def __init__(self, path: Path, source: bytes, module_id: str):
+        self.module_id = module_id
+        self.is_resident = False
+        self._namespaces: dict[str, dict[str, Any]] = {}
+        super().__init__(path, source)
+        self.is_resident = not self._imports_in_functions()
+        self.script.module_id = module_id
+        for namespace in self._namespaces.values():
+            for table in namespace.values():
+                if type(table) is Rows:
+                    table.__class__ = _FastRows
+                    with running(self.script):
+                        table._resolve_prefix()  # noqa: SLF001
+
+    @contextmanager
+    def _execute(self) -> Iterator[Script]:
+        if self.is_resident:
+            with running(self.script):
+                yield self.script
+            return
+        with super()._execute() as script:
+            if not self._namespaces:
+                self._namespaces = {
+                    name: vars(sys.modules[name]) for name in self._local_modules if name in sys.modules
+                }
+            yield script
+
+    def _imports_in_functions(self) -> bool:
+        files = [self.path.with_name(f"{name}.py") for name in self._local_modules - {self.path.stem}]
+        imported = set[str]()
+        for source in (self._source, *(file.read_bytes() for file in files)):
+            with alone:
+                functions = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)]
+            for node in (node for function in functions for node in ast.walk(function)):
+                if isinstance(node, ast.Import):
+                    imported |= {alias.name for alias in node.names}
+                elif isinstance(node, ast.ImportFrom):
+                    imported.add(node.module or "")
+        return bool(imported & self._local_modules)
+
+    def run(self, given: dict[str, Any], state: bytes) -> bytes:
+        """Call the script with a decoded input and the encoded state, and return the module's encoded output."""
+        with self._execute() as script:
+            self._last_run = script
+            if script.migrations is not None:
+                script.migrations.current_row = ""  # a failed migration leaves it set
+            state = state or encode_value(script.first)
+            return encode_output(script.call({**given, "state": decode_value(state)}), state)
+
+    def changed_globals(self) -> list[str]:
+        """Return the global variables whose values differ from those in a newly executed script, as ``file: name``."""
+        fresh = ResidentScript(self.path, self._source, self.module_id)._namespaces  # noqa: SLF001
+        return [
+            f"{module}.py: {name}"
+            for module, namespace in sorted(self._namespaces.items())
+            for name, value in namespace.items()
+            if not name.startswith("__") and _is_plain(value) and fresh[module].get(name, ...) != value
+        ]
+
+
+def _is_plain(value: object, depth: int = 0) -> bool:
+    """Return whether a value is data that two executions of a script can compare. A function, for example, is not."""
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    if isinstance(value, list | tuple | set):
+        return depth < 16 and all(_is_plain(item, depth + 1) for item in value)
+    return isinstance(value, _PLAIN_TYPES)
+
+
+def encode_output(output: dict[str, Any], old_state: bytes) -> bytes:
+    """Encode the output of ``Script.call`` as a module does. Raises TypeError or ValueError for an unstorable value."""
+    if "new_state" in output:
+        state = output.pop("new_state")
+        data = write(state, NESTING) or encode_value(kept(state))
+        if data != old_state:
+            output["new_state"] = data
+    return write(output, 0) or encode_value(kept(output))
+
+
+class FastSandbox:
+    """A sandbox that runs scripts in this interpreter, and all other modules in ``engine``.
+
+    ``sources`` has the module id, the path and the source of each script, by the hash of its module.
+    """
+
+    def __init__(self, engine: Sandbox, sources: Mapping[str, tuple[str, Path, bytes]]):
+        self._engine = engine
+        self._sources = sources
+        self.scripts = {
+            artifact: ResidentScript(path, source, module_id) for artifact, (module_id, path, source) in sources.items()
+        }
+        self.prepared: bytes | CallFailed | None = None
+        """The outcome of the next call, if the rule has already run. Running it twice would repeat its ``print``."""
+
+    def __reduce__(self) -> tuple[type[FastSandbox], tuple[object, ...]]:
+        return FastSandbox, (self._engine, self._sources)
+
+    def check(self, code: bytes, entries: tuple[str, ...]) -> None:
+        self._engine.check(code, entries)
+
+    def has(self, artifact: str) -> bool:
+        return artifact in self.scripts or self._engine.has(artifact)
+
+    def load(self, artifact: str, code: bytes) -> None:
+        self._engine.load(artifact, code)
+
+    def call(self, call: ModuleCall) -> CallResult:
+        if call.artifact not in self.scripts:
+            return self._engine.call(call)
+        outcome, self.prepared = self.prepared or self._run(self.scripts[call.artifact], call), None
+        if isinstance(outcome, CallFailed):
+            raise outcome
+        return CallResult(output=outcome, fuel_used=1)
+
+    def _run(self, script: ResidentScript, call: ModuleCall) -> bytes | CallFailed:
+        given: Any = decode_value(call.input)
+        for name in ("action", "event"):
+            if name in given:
+                given[name] = decode_value(given[name])
+        assert call.world is not None, "every world in this process has a protocol version with rows"
+        with alone:
+            calls.append(FastReading(call.world))
+            try:
+                return script.run(given, given["state"])
+            except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it
+                return failure_of(script, error)
+            finally:
+                calls.pop()
+
+
+def failure_of(script: ResidentScript, error: BaseException) -> CallFailed:
+    """Return the failure that a module would report for an error in a rule. Call it before the call's cache is gone."""
+    if isinstance(error, bdb.BdbQuit):
+        raise error  # the user has quit the debugger
+    with running(script.script):
+        return CallFailed("trap", "the rule failed", text=script.explain(error), fuel_used=1)

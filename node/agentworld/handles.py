@@ -1,0 +1,88 @@
+"""The handles through which a program acts as the agents of an in-process world."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from agentworld.chain import MemoryChain
+from agentworld.fast.actions import NO_PAYLOAD, FastAction
+from agentworld.fast.encoding import NESTING, write
+from agentworld.views import view_of
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.rule_failures import RuleFailedWarning
+from agentworld_client.submit import Agent
+from agentworld_core.codec import Value
+from agentworld_core.ids import check_id, is_kind
+from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope, Receipt
+
+_MAX_VALID_KINDS = 1024
+_valid_kinds: set[str] = set()
+_create_tuple = tuple.__new__
+
+
+class WorldAgent:
+    """A handle for acting as one agent of an in-process world. Get it from ``World.agent``."""
+
+    def __init__(self, chain: MemoryChain, agent: Agent):
+        self.id = agent.actor_id
+        self._chain = chain
+        self._agent = agent
+
+    def __repr__(self) -> str:
+        return f"<WorldAgent {self.id!r} in {self._chain.state.world_id!r}>"
+
+    def act(self, kind: str, /, **payload: Value) -> Receipt:
+        """Execute one action in a block of its own, as in ``ada.act("agent.move", to=[3, 4])``, and return its receipt.
+
+        The keyword arguments are the action's payload. Raises ActionNotTaken, with an error code and the reason, if the
+        action is refused. In a strict world, a rule that fails raises RuleFailed instead.
+        """
+        action = self.action(kind, **payload)
+        refusal = self._chain.refusal(action)
+        if refusal is not None:
+            raise ActionNotTaken(refusal.code, refusal.message, remedy=refusal.remedy)
+        try:
+            (receipt,) = self._chain.commit([action], time_ms=self._chain.state.time_ms)
+        except RuleFailedWarning as warning:
+            # The program treats warnings as errors, as many test suites do. A refused action must still raise
+            # ActionNotTaken.
+            (receipt,) = warning.receipts
+            if receipt.ok:
+                raise
+        if not receipt.ok:
+            raise ActionNotTaken(receipt.code, receipt.message)
+        return receipt
+
+    def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
+        """Return a signed action without executing it. Pass the actions of many agents to ``World.step`` together."""
+        return self._agent.act(kind, payload)
+
+    def view(self) -> dict[str, Any]:
+        """Return what this agent observes as a player, as ``World.view`` does."""
+        return view_of(self._chain, self.id)
+
+
+class FastWorldAgent(WorldAgent):
+    """The handle of an agent in a fast world. Its actions are signed only when the run is verified."""
+
+    def __init__(self, chain: MemoryChain, agent: Agent):
+        check_id(agent.actor_id, field="actor_id")
+        super().__init__(chain, agent)
+
+    def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
+        agent = self._agent
+        data = write(payload, NESTING) if payload else NO_PAYLOAD
+        if data is None or len(data) > MAX_PAYLOAD_BYTES or (kind not in _valid_kinds and not _check_kind(kind)):
+            return agent.act(kind, payload)  # this raises the usual error, or the kernel decides about the action
+        nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - the agent's signed actions use the same sequence
+        fields = agent, kind, data, nonce, self._chain.state.time_ms, agent.world_id
+        return _create_tuple(FastAction, fields)  # type: ignore[return-value]
+
+
+def _check_kind(kind: str) -> bool:
+    """Return whether an action kind is well-formed, and remember it if so."""
+    if not is_kind(kind):
+        return False
+    if len(_valid_kinds) < _MAX_VALID_KINDS:
+        _valid_kinds.add(kind)
+    return True

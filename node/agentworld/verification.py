@@ -1,0 +1,203 @@
+"""Replay the run of an in-process world in the kernel with the built modules, and find the first difference.
+
+The replay is an ordinary signed chain from the same genesis. It splits a large step into several blocks, so heights,
+event ids and the events that only mark a block are not compared. Neither is the text of a rule's failure, because
+CPython and MicroPython word their errors differently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
+from typing import Any, ClassVar
+
+from agentworld.chain import MemoryChain
+from agentworld.failures import Reporter
+from agentworld.fast.actions import to_signed
+from agentworld.fast.chain import FastChain
+from agentworld.fast.scripts import FastSandbox
+from agentworld.progress import progress_bar
+from agentworld_client.audit.export import ExportReport
+from agentworld_client.events import module_state
+from agentworld_client.rule_failures import RuleFailure
+from agentworld_core.codec import decode_value, encode_nested
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.messages import ActionEnvelope, Receipt, WorldEvent
+from agentworld_core.signing import Signer
+from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED, STEP_STARTED
+from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_EMITTED, MODULE_STATE_UPDATED
+from agentworld_core.world.modules.fuel import fuel_limit_of
+from agentworld_core.world.modules.sandbox import Sandbox
+
+_COMPARED_PREFIXES = (b"modstate/", b"row/", b"rows/", b"agent/", b"left/", b"near/", b"object/", b"nonce/", b"draws/")
+_MAX_SHOWN_CHARACTERS = 200
+
+
+class RunDiffers(AgentWorldError):
+    """The kernel computes another result than the run that ``World.verify`` has replayed.
+
+    ``height`` is the block of the run in which the first difference occurs.
+    """
+
+    code: ClassVar[str] = "run_differs"
+
+    def __init__(self, message: str, *, height: int, remedy: str):
+        super().__init__(message, remedy=remedy)
+        self.height = height
+
+
+@dataclass(frozen=True, kw_only=True)
+class Verification:
+    """The summary of a run that the kernel has confirmed.
+
+    ``actions`` is the number of replayed actions. ``height`` and ``state_root`` are those of the signed replay, which
+    can have more blocks than the run. ``archive`` describes the exported file, if there is one.
+    """
+
+    actions: int
+    height: int
+    state_root: str
+    archive: ExportReport | None = None
+
+
+class _Collector(Reporter):
+    """Collects the failures of the replay. The run has already reported those that it had too."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.failures: list[RuleFailure] = []
+
+    def report_failures(self, failures: Sequence[RuleFailure], receipts: Sequence[Receipt]) -> None:  # noqa: ARG002
+        self.failures += failures
+
+    def report_undelivered(self, undelivered: Sequence[tuple[str, str]]) -> None:
+        """Do nothing, because undelivered events are no difference by themselves."""
+
+
+def replay(run: MemoryChain, signer: Signer, engine: Sandbox | None, *, progress: bool) -> MemoryChain:
+    """Execute the actions of a run in a new signed chain, and return it. Raises RunDiffers at the first difference."""
+    if isinstance(run, FastChain) and not run.record:
+        raise NotAvailable("a world with record=False cannot be verified", remedy="repeat the run with record=True")
+    collector = _Collector()
+    kernel = MemoryChain(run.genesis, signer, engine, reporter=collector)
+    for bundle, events, receipts in progress_bar(run.blocks, "blocks") if progress else run.blocks:
+        height, first_block = bundle.block.height, len(kernel.blocks)
+        actions = [*map(to_signed, run.actions_at(height) if isinstance(run, FastChain) else bundle.batch.actions)]
+        collector.failures = []
+        replayed_receipts = kernel.commit(actions, time_ms=bundle.block.timestamp_ms)
+        replayed_events = [event for _, block_events, _ in kernel.blocks[first_block:] for event in block_events]
+        ours, theirs = _outline(actions, receipts, events), _outline(actions, replayed_receipts, replayed_events)
+        for (action, our_steps), (_, their_steps) in zip(ours, theirs, strict=True):
+            if difference := _compare_steps(our_steps, their_steps):
+                action_id = "" if action is None else action.action_id
+                failures = [failure for failure in collector.failures if failure.action_id == action_id]
+                place = "before the actions" if action is None else f"in {action.action_kind} of {action.actor_id}"
+                raise _build_error(run, height, f"{place}, {difference}", failures)
+    if difference := _compare_states(run, kernel):
+        raise _build_error(run, run.state.height, difference, [])
+    return kernel
+
+
+_Step = tuple[str, Any]
+"""One comparable part of an outcome: its name, such as ``the result``, and its value."""
+
+
+def _outline(
+    actions: Sequence[ActionEnvelope], receipts: Sequence[Receipt], events: Sequence[WorldEvent]
+) -> Iterator[tuple[ActionEnvelope | None, list[_Step]]]:
+    """Yield what happened before the actions of a block, and then each action with its outcome."""
+    by_id = {event.event_id: event for event in events if event.kind not in (STEP_STARTED, NONCES_USED)}
+    outcomes: list[tuple[ActionEnvelope | None, list[_Step]]] = []
+    for action, receipt in zip(actions, receipts, strict=True):
+        message = "" if receipt.code == "rule_failed" else f": {receipt.message}"
+        steps: list[_Step] = [
+            ("the outcome", "accepted" if receipt.ok else f"refused ({receipt.code}){message}"),
+            ("the result", receipt.results),
+        ]
+        event_ids = range(receipt.first_event_id, receipt.first_event_id + receipt.event_count)
+        outcomes.append((action, steps + [_step_of(by_id.pop(event_id)) for event_id in event_ids]))
+    yield None, [_step_of(event) for event in by_id.values()]
+    yield from outcomes
+
+
+def _step_of(event: WorldEvent) -> _Step:
+    """Return the part of an event that must be the same in the replay."""
+    payload: Any = event.payload
+    fields = {name: value for name, value in payload.items() if name != "trace_id"}
+    if event.kind == MODULE_EMITTED:
+        return f"the event {payload['kind']} of {payload['module_id']}", payload["payload"]
+    if event.kind == MODULE_STATE_UPDATED:
+        return f"the new state of {payload['module_id']}", module_state(payload["state"])
+    if event.kind == MODULE_CALL_FAILED:
+        return f"a failure of {payload['module_id']}", payload["code"]
+    if event.kind == ACTION_REJECTED:
+        del fields["reason"]  # the outcome has it
+    return f"the event {event.kind}", fields
+
+
+def _compare_steps(ours: list[_Step], theirs: list[_Step]) -> str:
+    """Describe the first difference between two outcomes, or return an empty string."""
+    for (name, value), (their_name, their_value) in zip_longest(ours, theirs, fillvalue=("nothing more", None)):
+        if name != their_name:
+            return f"this run has {name}, but the kernel has {their_name}"
+        if not _is_same(value, their_value):
+            return _describe(name, value, their_value)
+    return ""
+
+
+def _compare_states(run: MemoryChain, kernel: MemoryChain) -> str:
+    """Describe the first difference between two current states, or return an empty string."""
+    for prefix in _COMPARED_PREFIXES:
+        ours, theirs = (dict(chain.state.tree.items(prefix)) for chain in (run, kernel))
+        for key in sorted(ours.keys() | theirs.keys()):
+            if ours.get(key) != theirs.get(key):
+                values = [decode_value(side[key]) if key in side else None for side in (ours, theirs)]
+                return _describe(f"the state key {key.decode()}", *values)
+    return ""
+
+
+def _is_same(value: Any, other: Any) -> bool:
+    """Compare two values by their encoding, because ``==`` takes True for 1."""
+    return encode_nested(value) == encode_nested(other)
+
+
+def _describe(name: str, ours: Any, theirs: Any) -> str:
+    """Describe two different values by the first item in which they differ."""
+    path = ""
+    while type(ours) is type(theirs) and isinstance(ours, dict | list):
+        if isinstance(ours, list):
+            if len(ours) != len(theirs):
+                break
+            ours, theirs = dict(enumerate(ours)), dict(enumerate(theirs))
+        key = next((key for key in ours | theirs if not _is_same(ours.get(key), theirs.get(key))), None)
+        if key is None:
+            break
+        path += f"[{key!r}]"
+        ours, theirs = ours.get(key), theirs.get(key)
+    shown = [repr(value)[:_MAX_SHOWN_CHARACTERS] for value in (ours, theirs)]
+    return f"{name}{f' at {path}' if path else ''} is {shown[0]} in this run, but {shown[1]} in the kernel"
+
+
+def _build_error(run: MemoryChain, height: int, difference: str, failures: Sequence[RuleFailure]) -> RunDiffers:
+    """Return the error for a difference, with its likely cause. ``failures`` are those of the replay at that place."""
+    message = f"at height {height}, {difference}"
+    if failures:
+        message += f"\nIn the kernel, {run.reporter.describe(failures)}"
+    sandbox = run.state.sandbox
+    scripts = sandbox.scripts.values() if isinstance(sandbox, FastSandbox) else ()
+    changed = [name for script in scripts for name in script.changed_globals()]
+    if any(failure.code in ("out_of_fuel", "step_limit_exceeded") for failure in failures):
+        limit = fuel_limit_of(run.state.tree)
+        remedy = f"rules in CPython use no fuel, so repeat the run with a fuel_limit above {limit:_}"
+    elif changed:
+        remedy = (
+            f"the rules have changed a global variable ({', '.join(changed)}), which a real world resets after each "
+            "call; keep this data in the state or in rows"
+        )
+    else:
+        remedy = (
+            "check that the rules keep no data between calls outside the state and rows, and that they depend neither "
+            "on the order of a set, nor on the ids of events, nor on how a step is split into blocks"
+        )
+    return RunDiffers(message, height=height, remedy=remedy)
