@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+import logging
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -12,13 +14,28 @@ from agentworld_client.description import description_of
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document, events_document, receipt_document
+from agentworld_client.player_requests import (
+    MAX_PAGE_BLOCKS,
+    MAX_POLL_SECONDS,
+    MAX_ROWS,
+    Requester,
+    check_key,
+    record_document,
+    unknown_action_error,
+    world_document,
+)
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
+from agentworld_client.submit import Agent
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.visibility import PlayerState, visible_events, visible_receipt
 from agentworld_core.codec import decode_value
-from agentworld_core.errors import NotAvailable, NotFound
+from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis
+from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, split_modules
 from agentworld_core.world.actions import AGENT_REGISTER
+
+log = logging.getLogger(__name__)
 
 _Outcome = dict[str, Any] | Exception
 """The response to a submitted action, or the error to raise in the task that submitted it."""
@@ -89,8 +106,7 @@ class MemoryGateway(GatewayClient):
     ) -> AsyncIterator[dict[str, Any]]:
         height = self._chain.state.height + 1 if start is None else max(start, 1)
         while to is None or height <= to:
-            while height > self._chain.state.height:
-                await self._chain.grown()
+            await self._wait_for_height(height)
             block = wanted.block(events_document(*self._chain.blocks[height - 1]))
             if block is not None:
                 yield block
@@ -99,6 +115,75 @@ class MemoryGateway(GatewayClient):
     async def _blocks_with(self, wanted: EventFilter, start: int, last: int) -> AsyncIterator[dict[str, Any]]:
         async for block in self.events(start, to=last, wanted=wanted):
             yield block
+
+    async def player_world(self, after: int | None = None, wait_s: float = 0) -> dict[str, Any]:
+        if after is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
+                    await self._wait_for_height(after + 1)
+        state = self._chain.state
+        return world_document(
+            state.tree,
+            state.world_id,
+            genesis_hash=state.genesis_hash,
+            is_fork=bool(split_modules(self._chain.genesis.modules)[1]),
+            height=state.height,
+            time_ms=state.time_ms,
+            now_ms=unix_ms(),
+            paused=False,
+            description=await self._description(),
+        )
+
+    async def player_request(
+        self, agent: Agent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
+    ) -> dict[str, Any]:
+        requester, state, query = Requester(agent.actor_id, agent.signer.public_key), self._chain.state, query or {}
+        if route.startswith("actions/"):
+            return self._own_receipt(requester, route.removeprefix("actions/"))
+        if route == "agent":
+            return record_document(state.tree, requester, height=state.height, description=await self._description())
+        check_key(state.tree, requester)
+        if route == "events":
+            return await self._visible_events(requester.agent_id, int(query["from"]), wait_s)
+        players = self._player_state()
+        if route == "rows":
+            if not 1 <= (limit := int(query["limit"])) <= MAX_ROWS:
+                raise InvalidField(f"must be an integer from 1 to {MAX_ROWS}", field="limit", value=limit)
+            prefix, after = query["prefix"], query["after"]
+            return players.rows(requester.agent_id, query["table"], prefix=prefix, after=after, limit=limit)
+        view = players.view(requester.agent_id)
+        for module_id, failure in players.failures.items():
+            log.warning("the view of module %s failed for agent %s: %s", module_id, requester.agent_id, failure)
+        return view
+
+    def _player_state(self) -> PlayerState:
+        return PlayerState.of(self._chain.state.tree, self._chain.state.sandbox)
+
+    def _own_receipt(self, requester: Requester, action_id: str) -> dict[str, Any]:
+        for bundle, _, receipts in reversed(self._chain.blocks):
+            for action, receipt in zip(bundle.batch.actions, receipts, strict=True):
+                if action.action_id == action_id and Requester(action.actor_id, action.public_key) == requester:
+                    return visible_receipt(receipt_document(receipt))
+        raise unknown_action_error(action_id)
+
+    async def _visible_events(self, agent_id: str, start: int, wait_s: float) -> dict[str, Any]:
+        """Return a page of an agent's events, after waiting up to ``wait_s`` seconds for the first one."""
+        events: list[dict[str, Any]] = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
+                while True:
+                    last = min(self._chain.state.height, start + MAX_PAGE_BLOCKS - 1)
+                    async for block in self._blocks_with(EVERYTHING, start, last):
+                        events += visible_events(block, agent_id)
+                    start = max(start, last + 1)
+                    if events or wait_s <= 0 or start <= self._chain.state.height:
+                        break
+                    await self._wait_for_height(start)
+        return {"events": events, "next": start, "height": self._chain.state.height}
+
+    async def _wait_for_height(self, height: int) -> None:
+        while height > self._chain.state.height:
+            await self._chain.grown()
 
     async def _post(
         self,

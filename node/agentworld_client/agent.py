@@ -20,11 +20,13 @@ from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreac
 from agentworld_client.events import Event, EventFilter
 from agentworld_client.exactly_once import find_unknown_outcome
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.player import PlayerClient, PlayerWorld, find_player_key, identify_world
+from agentworld_client.player_requests import MAX_POLL_SECONDS, WRONG_KEY
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR
@@ -55,12 +57,14 @@ class ConnectedAgent:
     """An agent with a connection to its world. Create one with ``connect``.
 
     ``id`` is the agent's id, ``client`` reads the world, and ``agent`` signs actions without submitting them.
+    ``player`` reads only the data that the rules show to this agent, which is all that the role Player can read.
     """
 
     def __init__(self, client: GatewayClient, agent: Agent):
         self.client = client
         self.agent = agent
         self.id = agent.actor_id
+        self.player = PlayerClient(client, agent)
 
     def __repr__(self) -> str:
         return f"<ConnectedAgent {self.id!r} in {self.agent.world_id!r}>"
@@ -71,11 +75,9 @@ class ConnectedAgent:
         At the default position (0, 0), the agent is placed near the origin, next to the agents that came before it.
         Raises Unauthorized if the id belongs to another key.
         """
-        record = await self.client.value(AgentRecord.key(self.id).decode())
-        is_taken = isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key
-        if record is None:
-            count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
-            position = next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
+        plan_registration = self._plan_registration_as_player if self.client.is_player else self._plan_registration
+        is_taken, position = await plan_registration(x, y)
+        if position is not None:
             try:
                 await self.act(AGENT_REGISTER, position=[*position])
             except ActionNotTaken as refused:
@@ -91,6 +93,31 @@ class ConnectedAgent:
                 f" restarts, set {SEED_VARIABLE} to a file in a mounted Secret"
             )
             raise Unauthorized("is registered with a different key", field="agent", value=self.id, remedy=remedy)
+
+    async def _plan_registration(self, x: int, y: int) -> tuple[bool, tuple[int, int] | None]:
+        """Return whether another key owns the id, and the position at which to register if that is needed."""
+        record = await self.client.value(AgentRecord.key(self.id).decode())
+        if isinstance(record, dict):
+            return record["public_key"] != self.agent.signer.public_key, None
+        count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
+        return False, next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
+
+    async def _plan_registration_as_player(self, x: int, y: int) -> tuple[bool, tuple[int, int] | None]:
+        try:
+            record = await self.player.record()
+        except AgentWorldError as error:
+            if error.reason != WRONG_KEY:
+                raise
+            return True, None
+        if record["status"] == "active":
+            return False, None
+        if x == y == 0:
+            x, y = record["start_position"]
+        return False, (x, y)
+
+    async def view(self) -> dict[str, Any]:
+        """Return this agent's current observation. ``views`` has the result of each module's view, by module id."""
+        return await self.player.view()
 
     async def leave(self) -> Receipt:
         """Remove the agent from the world and return the receipt. ``register`` brings the agent back.
@@ -114,11 +141,13 @@ class ConnectedAgent:
         """Submit an action that is already signed, wait for its commit, and return the receipt.
 
         Submitting the same action again is safe, because it is executed only once. Raises the same errors as ``act``.
+        With the role Player, the receipt's position and event numbers are 0, because they would count hidden events.
         """
         result = await commit(self.client, action)
-        events = result["events"]
+        events = result.get("events", {"first": 0, "count": 0})
         return Receipt(
-            **{name: result[name] for name in ("action_id", "height", "position", "ok", "code", "message")},
+            **{name: result[name] for name in ("action_id", "height", "ok", "code", "message")},
+            position=result.get("position", 0),
             first_event_id=events["first"],
             event_count=events["count"],
             results=result.get("results"),
@@ -137,6 +166,8 @@ class ConnectedAgent:
         ``kind`` selects one or several event names, each of which may end with ``*``. ``agent`` selects the events that
         this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block. The
         stream resumes automatically after a node restart.
+
+        With the role Player, the agent must be registered, and gets only the events that it may see.
         """
         kinds: tuple[str, ...]
         if kind == "*":
@@ -146,6 +177,10 @@ class ConnectedAgent:
         else:
             # An empty collection must match no event, whereas an empty filter would match all.
             kinds = tuple(kind) or ("",)
+        if self.client.is_player:
+            async for event in self._visible_events(start, EventFilter(kinds, agent), follow=follow):
+                yield event
+            return
         to = None
         if not follow:
             tip = await self.client.tip()
@@ -154,21 +189,31 @@ class ConnectedAgent:
             for event in map(Event.from_json, block["events"]):
                 yield event
 
+    async def _visible_events(self, start: int | None, wanted: EventFilter, *, follow: bool) -> AsyncIterator[Event]:
+        """Yield the matching events that the rules show to this agent, by polling the player API."""
+        latest = (await self.player.record())["height"]
+        height = latest + 1 if start is None else start
+        while follow or height <= latest:
+            page = await self.player.events(height, wait_s=MAX_POLL_SECONDS if follow else 0)
+            for event in page["events"]:
+                actor = self.id if event["caused_by"] else None  # a player sees only the ids of its own actions
+                if (follow or event["tick"] <= latest) and wanted.takes(event, actor):
+                    yield Event.from_json(event)
+            height = page["next"]
+
     async def inbox(self) -> AsyncIterator[Message]:
         """Yield the messages in this agent's mailbox, and then new ones as they arrive.
 
         A message is deleted from the mailbox only after the program has asked for the next one, so the last messages
         are delivered again after a crash. The iteration ends when the agent leaves the world.
         """
-        tip = await self.client.tip()
-        prefix = f"mail/{self.id}/"
+        height, waiting = await (self._read_mailbox_as_player() if self.client.is_player else self._read_mailbox())
         last = 0
-        for entry in await self.client.state_entries(prefix):
-            last, mail = int(entry["key"].removeprefix(prefix)), entry["value"]
+        for sequence, mail in waiting.items():
+            last = int(sequence)
             yield Message(last, mail["from"], mail["body"], mail["tick"])
         await self.clear_mailbox(last)
-        start = 1 if tip is None else tip.height + 1
-        async for event in self.events(start, kind=(MESSAGE_SENT, AGENT_LEFT), agent=self.id):
+        async for event in self.events(height + 1, kind=(MESSAGE_SENT, AGENT_LEFT), agent=self.id):
             mail = event.payload
             if mail.get("agent_id") == self.id:
                 return
@@ -176,6 +221,21 @@ class ConnectedAgent:
                 last = mail["sequence"]
                 yield Message(last, mail["from"], mail["body"], event.height)
                 await self.clear_mailbox(last)
+
+    async def _read_mailbox(self) -> tuple[int, dict[str, Any]]:
+        """Return a height, and the waiting messages by sequence number. They include all that were sent up to it."""
+        tip, prefix = await self.client.tip(), f"mail/{self.id}/"
+        entries = await self.client.state_entries(prefix)
+        return tip.height if tip else 0, {entry["key"].removeprefix(prefix): entry["value"] for entry in entries}
+
+    async def _read_mailbox_as_player(self) -> tuple[int, dict[str, Any]]:
+        height = (await self.player.record())["height"]
+        page = await self.player.rows("mail")
+        waiting = dict(page["rows"])
+        while page["more"]:
+            page = await self.player.rows("mail", after=page["after"])
+            waiting |= page["rows"]
+        return height, waiting
 
     async def clear_mailbox(self, last: int) -> None:
         """Delete the messages up to sequence number ``last`` from the mailbox, if they are still there."""
@@ -262,8 +322,9 @@ async def connected(
 ) -> Any:
     """Create the ``ConnectedAgent``, or the list of them, that ``connect`` yields.
 
-    ``signing`` creates an ``Agent`` from an id, a signer or None, and the genesis. Raises TypeError unless exactly one
-    of ``agent`` and ``agents`` is given, and InvalidField for a duplicate id.
+    ``signing`` creates an ``Agent`` from an id, a signer or None, and the genesis. It is not used for the role
+    Player, which cannot read the genesis. Raises TypeError unless exactly one of ``agent`` and ``agents`` is given, and
+    InvalidField for a duplicate id.
     """
     if (agent is None) == (agents is None) or isinstance(agents, str):
         raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
@@ -271,8 +332,15 @@ async def connected(
     if duplicates := [name for name, count in Counter(names).items() if count > 1]:
         raise InvalidField("is listed more than once", field="agent", value=duplicates[0])
     signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
-    genesis = await client.genesis()
-    connected_agents = [ConnectedAgent(client, signing(name, signer, genesis)) for name in names]
+    world = await identify_world(client)
+
+    async def create_agent(name: str) -> Agent:
+        if not isinstance(world, PlayerWorld):
+            return signing(name, signer, world)
+        player_key = signer or await find_player_key(client, name, world=world)
+        return Agent(player_key, world_id=world.world_id, actor_id=name)
+
+    connected_agents = [ConnectedAgent(client, await create_agent(name)) for name in names]
     return connected_agents if agent is None else connected_agents[0]
 
 

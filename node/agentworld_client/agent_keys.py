@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hmac
 import os
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from agentworld_client._moved import keep_old_names
 from agentworld_client.keys import generate, load, save
+from agentworld_client.player_requests import key_scope_of
 from agentworld_client.util.files import user_data_dir
 from agentworld_client.util.secret_files import read_secret
 from agentworld_core.errors import InvalidField
@@ -42,14 +44,34 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
     An agent that a fork has inherited from its parent world reuses the key that it had there. If the environment
     names a seed file, the key is derived from the seed instead, and nothing is stored.
     """
+    path = key_path(agent, genesis.world_id, key_scope_of(genesis_hash(genesis)))
+    return load_or_create_key(agent, path, lambda: _find_inherited_key(agent, genesis))
+
+
+def key_path(agent: str, world_id: str, key_scope: str) -> Path:
+    """Return the file for an agent's key in a world. The names may come from a gateway, so they are validated."""
+    world = f"{check_id(world_id, field='world_id')}-{key_scope}"
+    if not (key_scope.isascii() and key_scope.isalnum()):
+        raise InvalidField("must consist of letters and digits", field="key_scope", value=key_scope)
+    # World names have no dots, so this directory cannot collide with the data directory of a world.
+    return user_data_dir() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
+
+
+def stored_keys(agent: str) -> Iterator[Ed25519Signer]:
+    """Yield the keys that the user has stored for this agent id in any world."""
+    return map(load, sorted((user_data_dir() / ".agents").glob(f"*/{agent}.pem")))
+
+
+def load_or_create_key(agent: str, path: Path, find_inherited: Callable[[], Ed25519Signer | None]) -> Ed25519Signer:
+    """Return the key that follows from the seed file, or else the key in ``path``.
+
+    A missing file is created with the result of ``find_inherited``, or with a new key if that is None.
+    """
     if (seed_path := seed_file()) is not None:
         return derive_key(read_secret(seed_path, field=SEED_VARIABLE), agent)
-    world = f"{check_id(genesis.world_id, field='world_id')}-{genesis_hash(genesis)[:12]}"
-    # World names have no dots, so this directory cannot collide with the data directory of a world.
-    path = user_data_dir() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
     if not path.exists():
         try:
-            save(_find_inherited_key(agent, genesis) or generate(), path)
+            save(find_inherited() or generate(), path)
         except InvalidField:
             if not path.exists():  # otherwise another process has just created the key
                 raise
@@ -65,8 +87,7 @@ def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
-    signers = map(load, sorted((user_data_dir() / ".agents").glob(f"*/{agent}.pem")))
-    return next((signer for signer in signers if signer.public_key == record.public_key), None)
+    return next((signer for signer in stored_keys(agent) if signer.public_key == record.public_key), None)
 
 
 keep_old_names(__name__)

@@ -98,6 +98,11 @@ def allow_signing_again(action: ActionEnvelope, sign_again: SignAgain) -> Action
     return action
 
 
+def signing_agent(action: ActionEnvelope) -> Any:
+    """Return the ``Agent`` that would sign an action again, or None if no agent would."""
+    return getattr(getattr(latest_version(action), "_renewal", None), "__self__", None)
+
+
 def latest_version(action: ActionEnvelope) -> ActionEnvelope:
     """Return the latest replacement of an action that was signed again, or else the action itself."""
     while isinstance(successor := getattr(action, "_renewal", None), ActionEnvelope):

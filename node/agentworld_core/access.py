@@ -41,6 +41,8 @@ ACCESS_FILE = "access.json"
 MAX_PEM_CHARACTERS = 128 * 1024
 ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
 """The header with which a proxy lowers the role of a request to ``Read`` or ``Submit``. It can never raise a role."""
+PLAYER_ROLE = "player_role"
+"""The reason of the error that a client with the role Player gets from a route for readers."""
 
 
 class Role(enum.Enum):
