@@ -20,6 +20,7 @@ from agentworld_client.events import actors_of, module_state
 from agentworld_client.json_format import document
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import NotFound
+from agentworld_core.world.actions import SEAL_PREFIX
 from agentworld_core.world.modules.apply import MODULE_EMITTED
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import CallFailed, Sandbox, SandboxMissing
@@ -30,8 +31,6 @@ from agentworld_core.world.tree import Tree
 
 __all__ = ["PlayerState", "audience_of", "table_names", "visible_description", "visible_events", "visible_receipt"]
 
-SEAL_PREFIX = "record-"
-"""The start of the id of an object that stores the hash of a transcript. Recording must not change what agents see."""
 SEAL_TABLE = "seals"
 """An unlisted table. A recording program reads its agent's own seal from it, with the object's id as the prefix."""
 NEAREST_AGENTS = 8

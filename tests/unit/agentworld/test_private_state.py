@@ -292,7 +292,7 @@ def test_no_built_in_event_about_another_agent_is_visible():
 
 
 @pytest.mark.slow
-async def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monkeypatch):
+def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     rules, experiment, player = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
     Path("auction.py").write_text(rules, encoding="utf-8")
@@ -306,10 +306,10 @@ async def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path,
         return result.output
 
     for command, output in re.findall(r"^\$ agentworld (.*)\n([^$`…]*)", GUIDE, re.MULTILINE):
-        assert (await asyncio.to_thread(run, command)).startswith(output)
+        assert run(command).startswith(output)
     for height in range(1, world.height + 1):
         command = f"inspect view ada --source auction.tar --height {height} --from 1 -o json"
-        recomputed = json.loads(await asyncio.to_thread(run, command))
+        recomputed = json.loads(run(command))
         assert world.view("ada", height=height).items() <= recomputed.items()
     assert recomputed["events"] == events_for(world, "ada")
-    assert await names["play"](world.connect) == {"bids": 3, "my_bid": None, "winner": "ada"}
+    assert asyncio.run(names["play"](world.connect)) == {"bids": 3, "my_bid": None, "winner": "ada"}
