@@ -29,7 +29,7 @@ from agentworld_control.access_tokens import (
     read_referenced_token,
     token_secret_name,
 )
-from agentworld_core.access import AccessPolicy, ClientRules, ServerCertificate, TokenGrant
+from agentworld_core.access import AccessPolicy, ClientRules, Role, ServerCertificate, TokenGrant
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
@@ -162,18 +162,28 @@ def _has_duplicate(stored: SecretData, previous: AccessPolicy) -> bool:
 def _remove_duplicates(grants: Sequence[TokenGrant]) -> tuple[tuple[TokenGrant, ...], list[str]]:
     """Keep one grant for each value, and report the values that several tokens share.
 
-    The grant with the role Read wins, because the holders of a Read token must never be able to submit.
+    A value gets only the rights that all its roles have in common. The holders of a Read token must never be able to
+    submit, and the holders of a Player token must never read the whole world.
     """
     kept: dict[str, TokenGrant] = {}
-    problems = []
-    for grant in sorted(grants, key=lambda grant: grant.role != "Read"):
+    duplicates = []
+    for grant in sorted(grants, key=lambda grant: ("Read", "Player", "Submit").index(grant.role)):
         first = kept.setdefault(grant.digest, grant)
         if first.name != grant.name:
-            problems.append(
-                f"the tokens {first.name} and {grant.name} have the same value, which is accepted only as {first.name},"
-                f" with the role {first.role}. Give each token its own value"
-            )
-    return tuple(kept.values()), list(dict.fromkeys(problems))
+            duplicates.append(grant)
+            kept[grant.digest] = dataclasses.replace(first, role=Role(first.role).common_with(Role(grant.role)).value)
+    problems = [_describe_duplicate(kept[grant.digest], grant.name) for grant in duplicates]
+    # A policy that is read back from its file has the grants of players last, and must equal the planned one.
+    ordered = sorted(kept.values(), key=lambda grant: not Role(grant.role).includes(Role.READ))
+    return tuple(ordered), list(dict.fromkeys(problems))
+
+
+def _describe_duplicate(kept: TokenGrant, other_name: str) -> str:
+    rights = "only for the routes below /v1/player/" if kept.role == Role.VIEW.value else f"with the role {kept.role}"
+    return (
+        f"the tokens {kept.name} and {other_name} have the same value, which is accepted only as {kept.name}, {rights}."
+        " Give each token its own value"
+    )
 
 
 def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tuple[ServerCertificate, str, int]:

@@ -16,6 +16,7 @@ import functools
 import hashlib
 import hmac
 import json
+import re
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -40,7 +41,7 @@ ACCESS_FILE = "access.json"
 """The name of the file that holds the ``AccessPolicy``."""
 MAX_PEM_CHARACTERS = 128 * 1024
 ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
-"""The header with which a proxy lowers the role of a request to ``Read`` or ``Submit``. It can never raise a role."""
+"""The header with which a proxy lowers the role of a request. It can never raise a role."""
 PLAYER_ROLE = "player_role"
 """The reason of the error that a client with the role Player gets from a route for readers."""
 
@@ -50,6 +51,10 @@ class Role(enum.Enum):
 
     NONE = "None"
     """Needs no credential. The routes with this role reveal nothing about the world."""
+    VIEW = "View"
+    """The signed reads below ``/v1/player/``, which are the rights that Read and Player have in common."""
+    PLAYER = "Player"
+    """Submits actions, and reads only the data that the rules show to the signing agent."""
     READ = "Read"
     SUBMIT = "Submit"
     MONITOR = "Monitor"
@@ -61,16 +66,24 @@ class Role(enum.Enum):
         """Return whether a client with this role may use the routes that require ``other``."""
         return other in _INCLUDED_ROLES[self]
 
+    def common_with(self, other: Role) -> Role:
+        """Return the strongest role that both roles include. Neither of Read and Player includes the other."""
+        shared = (role for role in Role if self.includes(role) and other.includes(role))
+        return max(shared, key=lambda role: len(_INCLUDED_ROLES[role]))
+
 
 _INCLUDED_ROLES = {
     Role.NONE: {Role.NONE},
-    Role.READ: {Role.NONE, Role.READ},
-    Role.SUBMIT: {Role.NONE, Role.READ, Role.SUBMIT},
+    Role.VIEW: {Role.NONE, Role.VIEW},
+    Role.PLAYER: {Role.NONE, Role.VIEW, Role.PLAYER},
+    Role.READ: {Role.NONE, Role.VIEW, Role.READ},
+    Role.SUBMIT: {Role.NONE, Role.VIEW, Role.PLAYER, Role.READ, Role.SUBMIT},
     Role.MONITOR: {Role.NONE, Role.MONITOR},
     Role.INTERNAL: set(Role),
 }
 
-_hex_256 = redacted(matching("[0-9a-f]{64}", "is damaged", "it must consist of 64 hexadecimal digits"))
+_HEX_256 = "[0-9a-f]{64}"
+_hex_256 = redacted(matching(_HEX_256, "is damaged", "it must consist of 64 hexadecimal digits"))
 
 
 def token_digest(token: str) -> str:
@@ -83,6 +96,12 @@ class InternalKey:
     """The secret that the nodes of a protected world share with its control plane, as 64 hexadecimal digits."""
 
     secret: str = dataclasses.field(repr=False)
+
+    @classmethod
+    def parse(cls, stored: bytes) -> InternalKey | None:
+        """Return the key in the content of a file or a Secret, or None if that content is damaged."""
+        secret = stored.decode(errors="replace").strip()
+        return cls(secret) if re.fullmatch(_HEX_256, secret) else None
 
     @functools.cached_property
     def token(self) -> str:
@@ -110,7 +129,7 @@ class TokenGrant:
     """One accepted value of a token. During a rotation, a token has several grants with the same name."""
 
     name: Annotated[str, text(64)]
-    role: Annotated[str, choice("Read", "Submit")]
+    role: Annotated[str, choice("View", "Player", "Read", "Submit")]
     digest: Annotated[str, _hex_256] = dataclasses.field(repr=False)
     expires_at: Annotated[int, integer(0, 2**53 - 1)] = 0
     """The Unix time in milliseconds from which the value is rejected, or 0 if it does not expire."""
@@ -120,7 +139,7 @@ class TokenGrant:
 class ClientRules:
     """The role of clients without a token, and the accepted tokens."""
 
-    anonymous: Annotated[str, choice("None", "Read", "Submit")] = "None"
+    anonymous: Annotated[str, choice("None", "Player", "Read", "Submit")] = "None"
     tokens: Annotated[tuple[TokenGrant, ...], items(section(TokenGrant), 256)] = ()
 
     def find_grant(self, token: str, *, now_ms: int) -> TokenGrant | None:
@@ -175,18 +194,49 @@ class AccessPolicy:
 
     def to_json(self) -> str:
         """Return the content of the access file."""
-        return json.dumps(as_manifest(self), sort_keys=True)
+        return json.dumps(_separate_player_rules(as_manifest(self)), sort_keys=True)
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> AccessPolicy:
         """Parse a policy, ignoring the fields that only a later release knows. Raise InvalidField if it is invalid."""
         try:
-            return read_spec(AccessPolicy, prune_to_schema(AccessPolicy, data))
+            return read_spec(AccessPolicy, prune_to_schema(AccessPolicy, _merge_player_rules(data)))
         except InvalidField as error:
             violation = error.violations[0] if isinstance(error, InvalidManifest) else error
             # The rejected value may be a whole section with a private key in it, and the error is logged.
             violation.value = None
             raise violation from None
+
+
+# A node of a release without the role Player rejects a file with an unknown role, and keeps its previous policy. A
+# token that was lowered from Submit to Player would keep its rights there, and no revocation would apply. The file
+# therefore has the rules for players in a field of their own. Such a node ignores that field, and refuses all players.
+_PLAYER_RULES_FIELD = "playerClients"
+_PLAYER_ROLES = (Role.PLAYER.value, Role.VIEW.value)
+
+
+def _separate_player_rules(policy: dict[str, Any]) -> dict[str, Any]:
+    """Move the rules for players from the field ``clients`` of a serialized policy into their own field."""
+    clients, players = policy.get("clients", {}), {}
+    if clients.get("anonymous") in _PLAYER_ROLES:
+        players["anonymous"] = clients.pop("anonymous")
+    if tokens := [grant for grant in clients.get("tokens", ()) if grant["role"] in _PLAYER_ROLES]:
+        players["tokens"] = tokens
+        clients["tokens"] = [grant for grant in clients["tokens"] if grant["role"] not in _PLAYER_ROLES]
+    return policy | {_PLAYER_RULES_FIELD: players} if players else policy
+
+
+def _merge_player_rules(policy: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Undo ``_separate_player_rules``. If the sections are malformed, the rules for players are left out."""
+    if not isinstance(policy, Mapping):
+        return policy
+    clients, players = policy.get("clients"), policy.get(_PLAYER_RULES_FIELD)
+    if not isinstance(clients, Mapping) or not isinstance(players, Mapping):
+        return policy
+    tokens, player_tokens = clients.get("tokens", []), players.get("tokens", [])
+    if not isinstance(tokens, list) or not isinstance(player_tokens, list):
+        return policy
+    return {**policy, "clients": {**clients, **players, "tokens": tokens + player_tokens}}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -225,10 +275,11 @@ def authenticate(policy: AccessPolicy | None, token: str | None, *, is_internal_
 
 
 def limit_role(client: Client, limit: Role) -> Client:
-    """Return ``client`` as a guest with the role ``limit``, or unchanged if its own role does not include that one."""
-    if not client.role.includes(limit):
+    """Return ``client`` as a guest with only the rights of ``limit``, or unchanged if its own role is the lower one."""
+    role = client.role.common_with(limit)
+    if role is not limit and role in (client.role, Role.NONE):
         return client
-    return dataclasses.replace(client, role=limit, is_guest=True)
+    return dataclasses.replace(client, role=role, is_guest=True)
 
 
 def authorize(client: Client, required: Role) -> None:
@@ -240,6 +291,8 @@ def authorize(client: Client, required: Role) -> None:
         raise Unauthorized(
             "this route is not available to guests", remedy="send the request from the machine that runs the world"
         )
+    if required is Role.READ and client.role.includes(Role.VIEW):
+        raise _reader_required(client)
     if client.is_guest:
         raise Unauthorized("this link only allows watching", remedy="ask the host for the link to play")
     if client.role is Role.MONITOR:
@@ -250,14 +303,13 @@ def authorize(client: Client, required: Role) -> None:
             remedy=_INTERNAL_REMEDY,
             reason="internal_route",
         )
+    roles = " or ".join(role.value for role in (Role.READ, Role.SUBMIT, Role.PLAYER) if role.includes(required))
     if client.token_name:
         raise Unauthorized(
-            f"this request needs the role {required.value}, but the token {client.token_name} has the role"
-            f" {client.role.value}",
-            remedy=f"use a token with the role {required.value}",
+            f"this request needs the role {roles}, but the token {client.token_name} has the role {client.role.value}",
+            remedy=f"use a token with the role {roles}",
             reason="insufficient_role",
         )
-    roles = " or ".join(role.value for role in (Role.READ, Role.SUBMIT) if role.includes(required))
     raise Unauthenticated(
         f"this request needs a bearer token with the role {roles}",
         remedy="set AGENTWORLD_TOKEN, or send the header `Authorization: Bearer TOKEN`",
@@ -269,6 +321,15 @@ _INTERNAL_REMEDY = (
     "use `kubectl agentworld run WORLD -- COMMAND` with read access to the Secret WORLD-internal, or for a local world,"
     " run the command on its machine without a token and without --gateway"
 )
+
+
+def _reader_required(client: Client) -> Unauthenticated | Unauthorized:
+    """Build the error for a player on a route that shows the whole world. Clients then switch to the player API."""
+    message = f"this request reads the whole world, but the role {client.role.value} can read only an agent's own view"
+    if client.is_guest:
+        return Unauthorized(message, remedy="ask the host for the link to watch", reason=PLAYER_ROLE)
+    kind = Unauthorized if client.token_name else Unauthenticated
+    return kind(message, remedy="set AGENTWORLD_TOKEN to a token with the role Read or Submit", reason=PLAYER_ROLE)
 
 
 def _internal_key_required() -> Unauthenticated:

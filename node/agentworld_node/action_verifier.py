@@ -97,17 +97,25 @@ class ActionVerifier:
         )
         chunks = self._split(actions)
         try:
-            if (
-                len(actions) <= _MAX_INLINE_ACTIONS
-                and sum(len(action.payload_cbor) for action in actions) <= SMALL_BYTES
-            ):
+            if _is_small(actions):
                 return self._check_all(actions, check_admissions)
             if len(chunks) == 1:
                 return await loop.run_in_executor(self._threads, self._check_all, actions, check_admissions)
-            checks = [loop.run_in_executor(self._threads, self._check_signatures, chunk) for chunk in chunks]
-            errors = [error for chunk in await asyncio.gather(*checks) for error in chunk]
+            errors = await self.check_envelopes(actions)
             # The admission checks are pure Python and hold the interpreter lock, so more threads would not help.
             return await loop.run_in_executor(self._threads, check_admissions, list(zip(actions, errors, strict=True)))
+        finally:
+            self._trim_cache(MAX_CACHED_ACTIONS)
+
+    async def check_envelopes(self, actions: Sequence[ActionEnvelope]) -> list[AgentWorldError | None]:
+        """Run only the stateless checks, and return the error of each action, or None if it has passed."""
+        loop = asyncio.get_running_loop()
+        try:
+            if _is_small(actions):
+                return self._check_signatures(actions)
+            chunks = self._split(actions)
+            checks = [loop.run_in_executor(self._threads, self._check_signatures, chunk) for chunk in chunks]
+            return [error for chunk in await asyncio.gather(*checks) for error in chunk]
         finally:
             self._trim_cache(MAX_CACHED_ACTIONS)
 
@@ -153,6 +161,10 @@ class ActionVerifier:
     def _trim_cache(self, max_size: int) -> None:
         while len(self._verified) > max_size:
             self._verified.popitem(last=False)
+
+
+def _is_small(actions: Sequence[ActionEnvelope]) -> bool:
+    return len(actions) <= _MAX_INLINE_ACTIONS and sum(len(action.payload_cbor) for action in actions) <= SMALL_BYTES
 
 
 def _check_admissions(

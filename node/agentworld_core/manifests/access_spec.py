@@ -44,8 +44,10 @@ class TokenSpec:
 
     #: Name of the token. It is not secret, and appears in errors, metrics and the status.
     name: Annotated[str, _token_name]
-    #: Role of the token. Read allows reading the whole world. Submit also allows submitting signed actions.
-    role: Annotated[str, choice("Read", "Submit")]
+    #: Role of the token. Read allows reading the whole world. Submit also allows submitting signed actions. Player
+    #: allows submitting, and reading only the data that the rules show to the signing agent. It requires
+    #: spec.network.peers to be Members.
+    role: Annotated[str, choice("Read", "Submit", "Player")]
     #: Secret entry that holds the token. During a rotation, the value in the entry previous is accepted as well, or in
     #: <key>-previous if the key is not token. If omitted, a token is generated and stored in the Secret
     #: <world>-token-<name>, under the key token.
@@ -69,8 +71,29 @@ class TokenSpec:
 class AccessSpec:
     """The roles of the clients of gateways and observers."""
 
-    #: Role of clients without a token. None rejects their requests, Read allows reading the whole world, and Submit
-    #: also allows submitting signed actions.
-    anonymous: Annotated[str, choice("None", "Read", "Submit")] = "None"
+    RULES: ClassVar = (
+        Rule(
+            "!(self.anonymous in ['Read', 'Submit'] && has(self.tokens) && self.tokens.exists(t, t.role == 'Player'))",
+            "anonymous must be None or Player if a token has the role Player, or its holders could read everything",
+            ".anonymous",
+        ),
+    )
+
+    #: Role of clients without a token. None rejects their requests. The other roles are those of tokens.
+    anonymous: Annotated[str, choice("None", "Read", "Submit", "Player")] = "None"
     #: Bearer tokens that clients can present. Removing a token from the list revokes it, also on open event streams.
     tokens: Annotated[tuple[TokenSpec, ...], items(section(TokenSpec), MAX_TOKENS, unique_by=["name"])] = ()
+
+    def __post_init__(self) -> None:
+        if self.anonymous in ("Read", "Submit") and self.has_players:
+            raise InvalidField(
+                "lets the holders of a Player token read the whole world, by sending no token",
+                field="anonymous",
+                value=self.anonymous,
+                remedy="set it to None or Player",
+            )
+
+    @property
+    def has_players(self) -> bool:
+        """Whether any client has the role Player."""
+        return "Player" in (self.anonymous, *(token.role for token in self.tokens))

@@ -297,7 +297,7 @@ class TokenStatus:
     """One bearer token, and the Secret that holds its value."""
 
     name: Id  #: Name of the token.
-    role: Annotated[str, text(16)] = ""  #: Role of the token: Read or Submit.
+    role: Annotated[str, text(16)] = ""  #: Role of the token: Read, Submit or Player.
     secret_name: ObjectName = ""  #: Name of the Secret that holds the token.
     secret_key: ObjectName = ""  #: Key of the Secret's entry that holds the token.
     #: Whether the Secret holds a valid token. If it does not, the AccessApplied condition gives the cause.
@@ -321,7 +321,7 @@ class CertificateStatus:
 class AccessStatus:
     """The access policy that the nodes were given. The AccessApplied condition tells whether all of them enforce it."""
 
-    #: Role of clients without a token: None, Read or Submit. Not set without spec.gateway.access.
+    #: Role of clients without a token: None, Read, Submit or Player. Not set without spec.gateway.access.
     anonymous: Annotated[str, text(16)] = ""
     #: Tokens of spec.gateway.access. Their values are only in their Secrets.
     tokens: Annotated[tuple[TokenStatus, ...], items(section(TokenStatus), 64, unique_by=["name"])] = ()

@@ -631,6 +631,13 @@ class WorldSpec:
             " another port, such as 4001",
             ".network.port",
         ),
+        Rule(
+            "!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == 'Members')"
+            " || (self.gateway.access.anonymous != 'Player'"
+            " && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t, t.role == 'Player')))",
+            "the role Player requires spec.network.peers: Members, because any other node could read the whole world",
+            ".network.peers",
+        ),
     )
 
     #: Id of the world on the network and in every signature. Defaults to the name of this resource. Immutable.
@@ -740,6 +747,9 @@ class WorldSpec:
             message = "is the internal port of a World with TLS, tokens or a closed peer network"
             remedy = "use another port, such as 4001"
             raise InvalidField(message, field="network.port", value=INTERNAL_PORT, remedy=remedy)
+        if self.gateway.access is not None and self.gateway.access.has_players and self.network.peers != "Members":
+            message = "lets any node read the whole world, which defeats the role Player in spec.gateway.access"
+            raise InvalidField(message, field="network.peers", value=self.network.peers, remedy="set it to Members")
         for name, followers in (("gateway", self.gateway), ("observers", self.observers)):
             if followers.network_policy_peers is not None and not self.network.network_policy:
                 remedy = "set that field to true, or remove the peers"

@@ -25,9 +25,9 @@ from agentworld_node.util.aio import sleep_aligned
 
 RECHECK_INTERVAL_SECONDS = 1.0
 PERMISSION_HEADER = "Agentworld-May"
-"""The response header that tells the web UI whether its user may submit actions (``play``) or only read (``look``)."""
+"""The response header that tells the web UI its user's role: ``look`` (Read), ``play`` (Submit) or ``player``."""
 
-_PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play"}
+_PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play", Role.PLAYER: "player"}
 _ROLE_LIMITS = {role.value: role for role in _PERMISSIONS}
 
 
@@ -62,7 +62,8 @@ class Guard:
         connection.client = None
         try:
             attempt = self._describe(request, connection)
-            connection.client = self._admit(attempt)
+            connection.client = self._identify(attempt)
+            authorize(connection.client, attempt.required)
         except AgentWorldError as error:
             self._metrics.count("agentworld_http_denied_total", code=error.code)
             raise
@@ -93,7 +94,7 @@ class Guard:
             await sleep_aligned(RECHECK_INTERVAL_SECONDS)
             for attempt, connections in list(self._in_progress.items()):
                 try:
-                    self._admit(attempt)
+                    authorize(self._identify(attempt), attempt.required)
                 except AgentWorldError:
                     # The client learns the reason when it reconnects.
                     for connection in list(connections):
@@ -117,13 +118,10 @@ class Guard:
             is_encrypted=request.get_extra_info("ssl_object") is not None,
         )
 
-    def _admit(self, attempt: _Attempt) -> Client:
-        """Return the client of a request that the current policy allows, and otherwise raise the reason."""
+    def _identify(self, attempt: _Attempt) -> Client:
+        """Return the client of a request under the current policy. Raise the reason if it is not accepted at all."""
         policy = None if self._access is None else self._access.policy
         if policy is not None and policy.tls is not None and not attempt.is_encrypted:
             raise tls_required_error()  # the connection was opened before TLS was turned on
         client = authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port, now_ms=unix_ms())
-        if attempt.role_limit is not None:
-            client = limit_role(client, attempt.role_limit)
-        authorize(client, attempt.required)
-        return client
+        return client if attempt.role_limit is None else limit_role(client, attempt.role_limit)

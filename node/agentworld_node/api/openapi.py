@@ -10,6 +10,16 @@ from typing import Any
 
 from aiohttp import web
 
+from agentworld_client.player_requests import (
+    AGENT_HEADER,
+    DEFAULT_ROWS,
+    KEY_HEADER,
+    MAX_POLL_SECONDS,
+    MAX_ROWS,
+    SIGNATURE_HEADER,
+    SIGNATURE_HEADERS,
+    TIME_HEADER,
+)
 from agentworld_core.access import Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionEnvelope
@@ -34,6 +44,8 @@ class Operation:
     role: Role
     query: tuple[str, ...] = ()
     media: tuple[str, ...] = (_JSON,)
+    is_signed: bool = False
+    """Whether the request needs the signature headers of an agent."""
 
     @property
     def method(self) -> str:
@@ -156,6 +168,28 @@ _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
         "Return only keys that sort after this key. To get the next page, pass `next` from the previous response.",
         _KEY,
     ),
+    "wait_s": (
+        "Maximum time to wait for a new block or event, in seconds. The default is 0.",
+        {"type": "integer", "minimum": 0, "maximum": MAX_POLL_SECONDS},
+    ),
+    "table": ("Name of the table. `/v1/player/view` lists the readable ones under `tables`.", _KEY),
+    "/v1/player/world after": ("Wait for a block above this height.", {**_HEIGHT, "minimum": 0}),
+    "/v1/player/rows prefix": ("Return only rows whose key starts with this prefix.", _KEY),
+    "/v1/player/rows after": (
+        "Return only rows whose key sorts after this key. For the next page, pass `after` from the previous response.",
+        _KEY,
+    ),
+    "/v1/player/rows limit": (
+        f"Maximum number of rows to return. The default is {DEFAULT_ROWS}.",
+        {"type": "integer", "minimum": 1, "maximum": MAX_ROWS},
+    ),
+    AGENT_HEADER: ("ID of the agent that signs the request.", {"type": "string", "maxLength": 63}),
+    KEY_HEADER: ("Public key of the agent, as 64 lowercase hexadecimal digits.", _HASH),
+    TIME_HEADER: ("Unix time in milliseconds, within five minutes of the node's time.", {"type": "integer"}),
+    SIGNATURE_HEADER: (
+        "Ed25519 signature of the world ID, the agent, the time, the path and the query, in hexadecimal.",
+        {"type": "string", "pattern": "^[0-9a-f]{128}$"},
+    ),
     "sequence": (
         "Return only entries whose sequence number is greater than this. The default is 0.",
         {"type": "integer", "minimum": 0, "maximum": MAX_HEIGHT},
@@ -184,6 +218,8 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
                 },
             },
         }
+        if operation.is_signed:
+            entry["parameters"] += [_parameter(name, "header") for name in SIGNATURE_HEADERS]
         entry["x-agentworld-role"] = operation.role.value
         if operation.role not in (Role.NONE, Role.MONITOR):
             # The empty alternative stands for a world that allows anonymous clients.
@@ -204,7 +240,8 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
 
 def _parameter(name: str, location: str, path: str = "") -> dict[str, Any]:
     description, schema = _PARAMETERS.get(f"{path} {name}") or _PARAMETERS[name]
-    return {"name": name, "in": location, "required": location == "path", "description": description, "schema": schema}
+    is_required = location != "query" or name == "table"
+    return {"name": name, "in": location, "required": is_required, "description": description, "schema": schema}
 
 
 def _path_parameters(path: str) -> list[dict[str, Any]]:

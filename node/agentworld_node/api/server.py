@@ -12,14 +12,16 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.json_format import document, receipt_document
+from agentworld_client.json_format import document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
+from agentworld_client.visibility import visible_receipt
 from agentworld_core.access import Role
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
@@ -76,6 +78,9 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.openapi import Operation, openapi_document
 from agentworld_node.api.page import page_file
 from agentworld_node.api.peers import peers_document, providers_document
+from agentworld_node.api.player import PLAYER_OPERATIONS, PLAYER_READS, screen_actions
+from agentworld_node.api.player_reads import PlayerReads
+from agentworld_node.api.receipts import result_document, status_document
 from agentworld_node.api.requests import (
     JSON,
     attribute_to_body,
@@ -152,6 +157,7 @@ def build_app(node: Node) -> web.Application:
     app[LIMITS] = ApiLimits()
     app[SUBSCRIBERS] = subscribers = Subscribers(node)
     app[DESCRIPTIONS] = Descriptions()
+    app[PLAYER_READS] = PlayerReads(node, app[LIMITS], app[DESCRIPTIONS])
     app[RATE_LIMITER] = ClientRateLimiter(node.config.rate_limit, node.metrics)
     reader_monitor = StalledReaderMonitor()
     app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control, guard.add_headers))
@@ -194,14 +200,16 @@ async def submit(request: web.Request) -> web.Response:
     if node.time_control.is_enabled and not node.config.only_observes and not _are_governance_actions(node, actions):
         await node.time_control.wait_until_open()
     admitted, refused = rate_limiter.admit(client, actions)
-    results = await node.gateway.submit(admitted, source=client)
-    if node.ledger.first_height > 1:
-        results = [await _resolve_used_nonce(node, *pair) for pair in zip(admitted, results, strict=True)]
+    is_player = connection.client is None or not connection.client.role.includes(Role.READ)
+    results = await (_submit_as_player if is_player else _submit_actions)(node, admitted, client)
     if wait == "committed":
         async with connection.while_connected():
             results = await node.gateway.wait_committed(results, seconds=timeout)
+    documents = [result_document(result) for result in (*results, *refused)]
+    if is_player:
+        documents = [*map(visible_receipt, documents)]
     if is_list:
-        return web.json_response({"results": [_result_document(result) for result in (*results, *refused)]})
+        return web.json_response({"results": documents})
     result = results[0]
     if isinstance(result, AgentWorldError):
         raise result
@@ -211,7 +219,22 @@ async def submit(request: web.Request) -> web.Response:
         http_status = 504
     else:
         http_status = 202
-    return web.json_response(_result_document(result), status=http_status)
+    return web.json_response(documents[0], status=http_status)
+
+
+async def _submit_actions(node: Node, actions: Sequence[ActionEnvelope], source: str) -> list[SubmitResult]:
+    results = await node.gateway.submit(actions, source=source)
+    if node.ledger.first_height > 1:
+        results = [await _resolve_used_nonce(node, *pair) for pair in zip(actions, results, strict=True)]
+    return results
+
+
+async def _submit_as_player(node: Node, actions: Sequence[ActionEnvelope], source: str) -> list[SubmitResult]:
+    """Submit the actions that pass ``screen_actions``, and return the results of all actions in their order."""
+    errors = await screen_actions(node, actions)
+    passed = [action for action, error in zip(actions, errors, strict=True) if error is None]
+    results = iter(await _submit_actions(node, passed, source))
+    return [error or next(results) for error in errors]
 
 
 def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:
@@ -258,19 +281,6 @@ def _decode_actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope
         raise attribute_to_body(error, "send one action or a list of actions") from None
 
 
-def _result_document(result: SubmitResult) -> dict[str, Any]:
-    if isinstance(result, AgentWorldError):
-        return {"error": result.as_dict()}
-    return _receipt_document(result.receipt) | ({"duplicate": True} if result.duplicate else {})
-
-
-def _receipt_document(receipt: Receipt | PendingAction) -> dict[str, Any]:
-    """Return the JSON form of a committed action's receipt, or of the status of an action in the mempool."""
-    if isinstance(receipt, PendingAction):
-        return {"action_id": receipt.action.action_id, "status": "pooled", "accepted_at_ms": receipt.accepted_at_ms}
-    return receipt_document(receipt)
-
-
 async def receipt(request: web.Request) -> web.Response:
     """Get the status of an action: ``pooled``, or ``committed`` with its position and outcome.
 
@@ -286,7 +296,7 @@ async def receipt(request: web.Request) -> web.Response:
         if old_receipt is None:
             raise
         result = old_receipt
-    fields = _receipt_document(result)
+    fields = status_document(result)
     if not full:
         return web.json_response(fields)
     is_remote = isinstance(result, Receipt) and result.height < node.ledger.first_height
@@ -717,7 +727,8 @@ _JSON_OR_CBOR = (JSON, requests.CBOR)
 _TEXT = ("text/plain",)
 
 OPERATIONS = (
-    Operation(web.post("/v1/actions", submit), Role.SUBMIT, query=("wait", "timeout_s")),
+    Operation(web.post("/v1/actions", submit), Role.PLAYER, query=("wait", "timeout_s")),
+    *PLAYER_OPERATIONS,
     Operation(web.get("/v1/actions/{action_id}", receipt), Role.READ, query=("full",)),
     Operation(web.get("/v1/head", head), Role.READ, media=_JSON_OR_CBOR),
     Operation(web.get("/v1/genesis", genesis), Role.READ, media=_JSON_OR_CBOR),

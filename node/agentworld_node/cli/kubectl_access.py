@@ -136,7 +136,7 @@ def _find_token(secrets: _SecretReader, world_name: str, status: Mapping[str, An
     useful = [
         row for row in status.get("tokens") or () if row.get("accepted") and not anonymous.includes(Role(row["role"]))
     ]
-    for row in sorted(useful, key=lambda row: row["role"] != Role.SUBMIT.value):
+    for row in sorted(useful, key=lambda row: (row["role"] != Role.SUBMIT.value, row["role"] != Role.READ.value)):
         if token := secrets.read(row["secretName"], row["secretKey"]):
             return token, f"with the token {row['name']} (role {row['role']})"
     if anonymous is not Role.NONE:

@@ -222,11 +222,12 @@ def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the play link and usage hints."""
     if not links:
         return
-    names = {"play": "to play", "look": "to watch", "fingerprint": "SHA-256", "to": "proxy to"}
+    names = {"play": "to play", "player": "own view", "look": "to watch", "fingerprint": "SHA-256", "to": "proxy to"}
     print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
     if qr_code:
         import segno
 
+        console.print('In a game with secrets, give players only the link "own view". The others show everything.')
         rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
         console.print("Scan to play:")
         for upper, lower in zip(rows[1::2], rows[2::2], strict=True):

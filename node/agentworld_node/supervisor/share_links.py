@@ -1,8 +1,8 @@
 """Share links, through which guests on other machines watch or play in a local world.
 
-There are two links with one secret each: ``look`` gives read access, and ``play`` also allows actions. The secrets and
-the address are stored in ``share.json``, so that the links stay the same across restarts. The share proxy
-(``share_proxy``) checks the secrets.
+There are three links with one secret each: ``look`` gives read access, ``play`` also allows actions, and ``player``
+allows actions and shows only the view of the guest's own agent. The secrets and the address are stored in
+``share.json``, so that the links stay the same across restarts. The share proxy (``share_proxy``) checks the secrets.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from agentworld_node.supervisor.interfaces import default_address
 from agentworld_node.supervisor.share_proxy import ShareProxy
 
 DEFAULT_PORT = 8443
+_LINK_NAMES = ("play", "player", "look")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,9 +52,9 @@ class ShareLinks:
         self._proxy: ShareProxy | None = None
         self._active_settings: dict[str, str] = {}
         self.links: dict[str, str] = {}
-        """The current share links: ``look`` for viewing, and ``play`` for acting too.
+        """The current share links: ``look`` for viewing, ``play`` for acting too, and ``player``.
 
-        A third entry is either ``fingerprint``, that of our TLS certificate, or ``to``, the address to which the user's
+        Another entry is either ``fingerprint``, that of our TLS certificate, or ``to``, the address to which the user's
         own reverse proxy must forward.
         """
 
@@ -97,10 +98,11 @@ class ShareLinks:
         Raise InvalidField for an invalid address, and for a damaged ``share.json`` unless the request renews the
         secrets.
         """
-        new_secrets = {"look": secrets.token_urlsafe(16), "play": secrets.token_urlsafe(16)}
+        new_secrets = {name: secrets.token_urlsafe(16) for name in _LINK_NAMES}
         settings = {"at": "auto", "public": "", "port": str(DEFAULT_PORT), **new_secrets}
         try:
             stored = json.loads(self._file.read_text()) if self._file.exists() else settings
+            stored = {"player": new_secrets["player"]} | stored  # an earlier release has stored only two secrets
             # The concatenation raises TypeError for a value that is not a string.
             settings = {name: "" + stored[name] for name in settings}
             if request.renew:
@@ -148,7 +150,7 @@ class ShareLinks:
             )
             raise InvalidField(message, field="--at", value=f"{host}:{settings['port']}", remedy=remedy) from error
         settings["port"] = str(listener.getsockname()[1])
-        address, link_secrets = f"{host}:{settings['port']}", {name: settings[name] for name in ("play", "look")}
+        address, link_secrets = f"{host}:{settings['port']}", {name: settings[name] for name in _LINK_NAMES}
         self._proxy, self._active_settings = ShareProxy(link_secrets, self._gateway), settings
         await self._proxy.open(listener, context)
         base_url = settings["public"] or f"https://{address}"

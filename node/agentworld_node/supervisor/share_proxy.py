@@ -20,6 +20,7 @@ import aiohttp
 from aiohttp import web
 
 from agentworld_client.credentials import Endpoint
+from agentworld_client.player_requests import SIGNATURE_HEADERS
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, Role, TokenGrant, token_digest
 from agentworld_core.errors import NotAvailable, Unauthorized
@@ -51,9 +52,16 @@ YEAR_SECONDS = 365 * 24 * 3600
 UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
-_LINK_ROLES = {"look": Role.READ, "play": Role.SUBMIT}
+_LINK_ROLES = {"look": Role.READ, "play": Role.SUBMIT, "player": Role.PLAYER}
 # Authorization and the role limit must never be listed, because the proxy sets them itself.
-_FORWARDED_HEADERS = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
+_FORWARDED_HEADERS = (
+    "Accept",
+    "Accept-Encoding",
+    "Agentworld-Nonce",
+    "Content-Type",
+    "Last-Event-ID",
+    *SIGNATURE_HEADERS,
+)
 _NOT_INVITED_PAGE = """<!doctype html>
 <meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
 <p>You need an invitation link to open this world, and yours may no longer be valid. Ask the host for a new link."""
@@ -62,8 +70,8 @@ _NOT_INVITED_PAGE = """<!doctype html>
 class ShareProxy:
     """A reverse proxy that gives guests with a valid share link restricted access to the world's gateway.
 
-    ``secrets`` has two entries: ``look`` allows reading, and ``play`` also allows submitting actions. ``gateway``
-    returns the gateway's current endpoint.
+    ``secrets`` has an entry for each link: ``look`` has the role Read, ``play`` has Submit, and ``player`` has Player.
+    ``gateway`` returns the gateway's current endpoint.
     """
 
     def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], Endpoint]):

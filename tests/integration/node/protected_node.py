@@ -21,21 +21,25 @@ from tests.integration.node.cluster_of_nodes import CLI, NodeProcess, until
 from tests.unit.node.material import Material
 
 INTERNAL_KEY = InternalKey("5e" * 32)
-TOKENS = {"team": "team-0123456789abcdef0123456789", "auditors": "auditors-0123456789abcdef012345"}
+TOKENS = {
+    "team": "team-0123456789abcdef0123456789",
+    "auditors": "auditors-0123456789abcdef012345",
+    "players": "players-0123456789abcdef0123456",
+}
 
 
 def grant(name: str, role: str, token: str = "", **fields: Any) -> TokenGrant:
     return TokenGrant(name=name, role=role, digest=token_digest(token or TOKENS[name]), **fields)
 
 
-GRANTS = (grant("team", "Submit"), grant("auditors", "Read"))
+GRANTS = (grant("team", "Submit"), grant("auditors", "Read"), grant("players", "Player"))
 
 
 class ProtectedNode(NodeProcess):
     """A node that starts with TLS, the tokens in TOKENS, and no anonymous access."""
 
-    def __init__(self, folder: Path, **config_changes: Any):
-        self.material = Material(folder, validators=("v0",))
+    def __init__(self, folder: Path, *, material: Material | None = None, **config_changes: Any):
+        self.material = material or Material(folder, validators=("v0",))
         self.material.write_settings({})
         ports, self.internal_port = (free_port(), free_port()), free_port()
         config = self.material.config("v0", p2p_port=ports[0], http_port=ports[1], **config_changes)

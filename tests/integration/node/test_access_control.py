@@ -30,11 +30,12 @@ from tests.unit.node.material import WORLD, now_ms, peer_id, registrations
 
 pytestmark = pytest.mark.integration
 
-TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
+TEAM, AUDITORS, PLAYERS = TOKENS["team"], TOKENS["auditors"], TOKENS["players"]
 
 # The expected audience of each route is written out here, so that a wrong role in the route table fails the test.
 AUDIENCES = {
     "everyone": r"GET (/|/page/\{name\}|/openapi\.json)",
+    "agents": r"GET /v1/player/(world|agent|view|rows|events|actions/\{action_id\})",
     "readers": r"GET /v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis|head"
     r"|revocations|state|status|time|timeline|writer)(/\{\w+\})?",
     "submitters": r"POST /v1/actions",
@@ -48,11 +49,12 @@ def statuses(*values):
     return dict(zip(AUDIENCES, values, strict=True))
 
 
-NO_ROLE = statuses(ALLOWED, 401, 401, 403, 403)
-READER = statuses(ALLOWED, ALLOWED, 403, 403, 403)
-SUBMITTER = statuses(ALLOWED, ALLOWED, ALLOWED, 403, 403)
-REJECTED = statuses(*[401] * 5)
-UNRESTRICTED = statuses(*[ALLOWED] * 5)
+NO_ROLE = statuses(ALLOWED, 401, 401, 401, 403, 403)
+PLAYER = statuses(ALLOWED, ALLOWED, 403, ALLOWED, 403, 403)
+READER = statuses(ALLOWED, ALLOWED, ALLOWED, 403, 403, 403)
+SUBMITTER = statuses(ALLOWED, ALLOWED, ALLOWED, ALLOWED, 403, 403)
+REJECTED = statuses(*[401] * 6)
+UNRESTRICTED = statuses(*[ALLOWED] * 6)
 
 
 @pytest.fixture(scope="module")
@@ -100,18 +102,24 @@ async def assert_routes(node, base_url, expected, token="", *, tls=None, headers
 class TestEveryRoute:
     @pytest.mark.parametrize(
         ("anonymous", "without_token"),
-        [("None", NO_ROLE), ("Read", READER | {"submitters": 401}), ("Submit", SUBMITTER)],
+        [
+            ("None", NO_ROLE),
+            ("Read", READER | {"submitters": 401}),
+            ("Submit", SUBMITTER),
+            ("Player", PLAYER | {"readers": 401}),
+        ],
     )
     async def test_client_port(self, node, anonymous, without_token):
         await node.apply(clients=ClientRules(anonymous=anonymous, tokens=GRANTS))
         await assert_routes(node, node.url, without_token)
         await assert_routes(node, node.url, READER, AUDITORS)
         await assert_routes(node, node.url, SUBMITTER, TEAM)
+        await assert_routes(node, node.url, PLAYER, PLAYERS)
         await assert_routes(node, node.url, REJECTED, "not-a-token-of-this-world")
 
     async def test_internal_port(self, node):
         url = node.internal_url
-        await assert_routes(node, url, statuses(ALLOWED, 401, 401, ALLOWED, 401), tls=False)
+        await assert_routes(node, url, statuses(ALLOWED, 401, 401, 401, ALLOWED, 401), tls=False)
         await assert_routes(node, url, REJECTED, TEAM, tls=False)
         await assert_routes(node, url, UNRESTRICTED, INTERNAL_KEY.token, tls=False)
         await assert_routes(node, node.url, REJECTED, INTERNAL_KEY.token)
@@ -121,10 +129,13 @@ class TestEveryRoute:
         await assert_routes(node, node.url, UNRESTRICTED)
 
     async def test_a_role_limit_lowers_a_role_and_never_raises_one(self, node):
-        for limit, expected in (("Read", READER), ("Submit", SUBMITTER)):
+        for limit, expected in (("Read", READER), ("Submit", SUBMITTER), ("Player", PLAYER)):
             headers = {ROLE_LIMIT_HEADER: limit}
             await assert_routes(node, node.internal_url, expected, INTERNAL_KEY.token, tls=False, headers=headers)
         await assert_routes(node, node.url, READER, AUDITORS, headers={ROLE_LIMIT_HEADER: "Submit"})
+        await assert_routes(node, node.url, PLAYER, PLAYERS, headers={ROLE_LIMIT_HEADER: "Submit"})
+        for token, limit in ((AUDITORS, "Player"), (PLAYERS, "Read")):  # only the rights that both roles have remain
+            await assert_routes(node, node.url, PLAYER | {"submitters": 403}, token, headers={ROLE_LIMIT_HEADER: limit})
         await assert_routes(node, node.url, NO_ROLE, headers={ROLE_LIMIT_HEADER: "Submit"})
         response, _ = await node.request("GET", f"{node.url}/v1/audit", TEAM, headers={ROLE_LIMIT_HEADER: "Internal"})
         assert response.status == 400

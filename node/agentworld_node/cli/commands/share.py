@@ -41,8 +41,9 @@ async def share(
     off: Annotated[bool, typer.Option("--off", help="Stop sharing. The world keeps running.")] = False,
     certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE_HELP)] = False,
 ) -> Answer:
-    """Share a world that runs on this machine: print a link for viewing, a link for playing and a QR code.
+    """Share a world that runs on this machine: print links for viewing and for playing, and a QR code.
 
+    The link "own view" has the role Player: its holders can act, and see only what the rules show to their own agent.
     Requests without a link are rejected. Sharing ends when the world stops, and the links stay the same when you share
     it again.
 

@@ -20,11 +20,12 @@ from agentworld_client.description import actions_of, example, field_text, modul
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.exactly_once import find_unknown_outcome, latest_version
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.player import PlayerWorld, find_player_key, identify_world
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
-from agentworld_core.messages import ActionEnvelope, Genesis
+from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
@@ -114,19 +115,18 @@ async def submit(
         )
     requested = _collect_actions(words or [], file or [])
     async with GatewayClient(gateway) as client:
-        genesis = await client.genesis()
+        world = await identify_world(client)
         requested = await _convert_and_validate(client, requested, may_be_repeated=nonce is not None)
         agent = agent or _login_name()
         uses_stored_key = signer is None
-        signer = signer or kept(agent, genesis)
-        if (
-            uses_stored_key
-            and nonce is None
-            and requested[0][0] != AGENT_REGISTER
-            and not await client.value(f"left/{agent}")
-        ):
-            await ConnectedAgent(client, _create_agent(signer, genesis, agent, first_nonce=first_nonce - 1)).register()
-        actor = _create_agent(signer, genesis, agent, first_nonce=first_nonce)
+        if isinstance(world, PlayerWorld):
+            signer = signer or await find_player_key(client, agent, world=world)
+        else:
+            signer = signer or kept(agent, world)
+        newcomer = ConnectedAgent(client, _create_agent(signer, world.world_id, agent, first_nonce=first_nonce - 1))
+        if uses_stored_key and nonce is None and requested[0][0] != AGENT_REGISTER and not await _has_left(newcomer):
+            await newcomer.register()
+        actor = _create_agent(signer, world.world_id, agent, first_nonce=first_nonce)
         actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in requested]
         if nonce is not None:
             # The client may re-sign an action under a new nonce, but it never re-signs a copy. Copying therefore
@@ -134,6 +134,12 @@ async def submit(
             actions = [dataclasses.replace(action) for action in actions]
         await _send(client, actions, wait=wait, output=output)
     return None
+
+
+async def _has_left(agent: ConnectedAgent) -> bool:
+    if agent.client.is_player:
+        return bool((await agent.player.record())["status"] == "left")
+    return bool(await agent.client.value(f"left/{agent.id}"))
 
 
 async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: bool, output: Output) -> None:
@@ -175,6 +181,8 @@ async def _fetch_clock_problems(client: GatewayClient) -> list[str]:
 
     A gateway does not refuse actions because of a single peer's clock, so the skew shows up only as a timeout.
     """
+    if client.is_player:
+        return []
     try:
         return describe_clocks(NodeStatus.from_json(await client.status()))
     except AgentWorldError as error:
@@ -245,9 +253,9 @@ async def _describe_action_kind(kind: str, gateway: str) -> Answer:
     return Answer(payloads, show)
 
 
-def _create_agent(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first_nonce: int) -> Agent:
+def _create_agent(signer: Ed25519Signer, world_id: str, agent: str, *, first_nonce: int) -> Agent:
     """Create an agent whose next action is signed with the nonce ``first_nonce``."""
-    return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first_nonce - 1) * 1000)
+    return Agent(signer, world_id=world_id, actor_id=agent, clock=lambda: (first_nonce - 1) * 1000)
 
 
 def _login_name() -> str:

@@ -1,0 +1,200 @@
+"""The routes below ``/v1/player/``, through which an agent reads the data that the rules show to it.
+
+``agentworld_client.visibility`` decides which data that is, and ``player_reads`` fetches it. The handlers here verify
+the agent's signature, parse the query, and wait for new blocks.
+
+The first line of each handler's docstring is its summary in ``/openapi.json``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+
+from aiohttp import web
+
+from agentworld_client.player_requests import (
+    DEFAULT_ROWS,
+    MAX_POLL_SECONDS,
+    MAX_ROWS,
+    Requester,
+    check_key,
+    record_document,
+    verify_request,
+    world_document,
+)
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.visibility import visible_receipt
+from agentworld_core.access import Role
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, Unauthorized
+from agentworld_core.ids import check_hash
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.ordering.mempool import RETRY_AFTER_MS
+from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
+from agentworld_core.world.tree import MAX_KEY_BYTES
+from agentworld_node.api.connections import connection_of
+from agentworld_node.api.limits import MAX_HEIGHT
+from agentworld_node.api.openapi import Operation
+from agentworld_node.api.player_reads import PlayerReads
+from agentworld_node.api.receipts import status_document
+from agentworld_node.api.requests import compressed_json_response, query_integer
+from agentworld_node.node import Node
+
+PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
+
+
+async def world(request: web.Request) -> web.Response:
+    """Get the world's id, height, time and actions as a player may know them. The request needs no signature.
+
+    With ``after`` and ``wait_s``, the response waits for a block above that height.
+    """
+    reads = request.app[PLAYER_READS]
+    node, deadline = reads.node, _poll_deadline(request)
+    node.ledger.check_executes()
+    if "after" in request.query:
+        await _wait_for_block(request, query_integer(request, "after", 0, 0, MAX_HEIGHT) + 1, deadline=deadline)
+    async with reads.limits.large_response(request):
+        chain = node.ledger.chain
+        node.time_control.reload()
+        fields = world_document(
+            chain.tree,
+            chain.world_id,
+            genesis_hash=chain.genesis_hash,
+            is_fork=reads.is_fork,
+            height=chain.height,
+            time_ms=chain.time_ms,
+            now_ms=unix_ms(),
+            paused=node.time_control.state.paused,
+            description=await reads.description(chain),
+        )
+        return await compressed_json_response(request, json.dumps(fields).encode())
+
+
+async def agent(request: web.Request) -> web.Response:
+    """Get the registration status and the next nonce of the signing agent, which need not be registered."""
+    reads, requester = request.app[PLAYER_READS], _verify(request)
+    chain = reads.node.ledger.chain
+    description = await reads.description(chain)
+    return web.json_response(record_document(chain.tree, requester, height=chain.height, description=description))
+
+
+async def view(request: web.Request) -> web.Response:
+    """Get the current observation of the signing agent: the results of the modules' views, and its own rows."""
+    return await request.app[PLAYER_READS].view(request, _authenticate(request))
+
+
+async def rows(request: web.Request) -> web.Response:
+    """List the rows of a table that the signing agent may see."""
+    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
+    if "table" not in request.query:
+        raise InvalidField("is required", field="table", remedy="use one of the tables that /v1/player/view lists")
+    table, prefix, after = (_query_key(request, name) for name in ("table", "prefix", "after"))
+    limit = query_integer(request, "limit", DEFAULT_ROWS, 1, MAX_ROWS)
+    async with reads.limits.large_response(request):
+        body = await reads.rows(agent_id, table, prefix=prefix, after=after, limit=limit)
+        return await compressed_json_response(request, body)
+
+
+async def events(request: web.Request) -> web.Response:
+    """List the events that the signing agent may see, and with ``wait_s``, wait for the first one."""
+    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
+    ledger, deadline = reads.node.ledger, _poll_deadline(request)
+    start = query_integer(request, "from", 1, 1, MAX_HEIGHT)
+    while True:
+        may_wait = await _wait_for_block(request, start, deadline=deadline)
+        async with reads.limits.large_response(request, is_slow=start < ledger.first_height):
+            height = ledger.height
+            texts, start = await reads.events(agent_id, start, last=height)
+            if texts or start <= height or not may_wait:
+                body = f'{{"events":[{",".join(texts)}],"next":{start},"height":{height}}}'
+                return await compressed_json_response(request, body.encode())
+
+
+async def receipt(request: web.Request) -> web.Response:
+    """Get the status of an action that the same agent and key have signed. Any other action is reported as unknown."""
+    reads, requester = request.app[PLAYER_READS], _verify(request)
+    action_id = check_hash(request.match_info["action_id"], field="action_id")
+    async with reads.limits.large_response(request):
+        return web.json_response(visible_receipt(status_document(await reads.receipt(requester, action_id))))
+
+
+async def screen_actions(node: Node, actions: Sequence[ActionEnvelope]) -> list[AgentWorldError | None]:
+    """Return the error with which each action of a player is refused before the gateway sees it, or None.
+
+    The gateway answers an action with a known id from its records, without verifying the signature. A player could use
+    that to test guesses of another agent's sealed move, and to read its receipt.
+    """
+    errors = await node.verifier.check_envelopes(actions)
+    return [error or _refuse_governance(action) for action, error in zip(actions, errors, strict=True)]
+
+
+def _refuse_governance(action: ActionEnvelope) -> Unauthorized | None:
+    """Return an error for a governance action. A proposal's dry run executes the author's code on the real state."""
+    if action.action_kind not in GOVERNANCE_FIELDS:
+        return None
+    return Unauthorized(
+        "is a governance action, which the role Player cannot submit",
+        field="action_kind",
+        value=action.action_kind,
+        remedy="use a token with the role Submit",
+    )
+
+
+def _verify(request: web.Request) -> Requester:
+    ledger = request.app[PLAYER_READS].node.ledger
+    ledger.check_executes()
+    return verify_request(
+        request.headers, ledger.genesis.world_id, path=request.path, query=request.query, now_ms=unix_ms()
+    )
+
+
+def _authenticate(request: web.Request) -> str:
+    """Return the id of the registered agent whose key has signed the request. An id never changes its key."""
+    requester = _verify(request)
+    check_key(request.app[PLAYER_READS].node.ledger.chain.tree, requester)
+    return requester.agent_id
+
+
+def _query_key(request: web.Request, name: str) -> str:
+    text = request.query.get(name, "")
+    if len(text.encode()) > MAX_KEY_BYTES:
+        raise InvalidField(f"must be at most {MAX_KEY_BYTES} bytes", field=name)
+    return text
+
+
+def _poll_deadline(request: web.Request) -> float:
+    return asyncio.get_running_loop().time() + query_integer(request, "wait_s", 0, 0, MAX_POLL_SECONDS)
+
+
+async def _wait_for_block(request: web.Request, height: int, *, deadline: float) -> bool:
+    """Wait until the block at ``height`` is committed or the deadline passes. Return whether any time is left.
+
+    The wait also ends if the client disconnects, or if the guard disconnects it because its token is revoked. Raises
+    NotAvailable if the node stops, so that the client moves on to another node.
+    """
+    reads, now = request.app[PLAYER_READS], asyncio.get_running_loop().time
+    node = reads.node
+    if height > node.ledger.height and now() < deadline:
+        with reads.limits.stream(request, of_agent=True):
+            committed = asyncio.create_task(node.ledger.wait_height(height, seconds=deadline - now()))
+            stopping = asyncio.create_task(node.stopping.wait())
+            try:
+                async with connection_of(request).while_connected():
+                    await asyncio.wait((committed, stopping), return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                committed.cancel()
+                stopping.cancel()
+        if node.stopping.is_set():
+            raise NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
+    return now() < deadline
+
+
+PLAYER_OPERATIONS = (
+    Operation(web.get("/v1/player/world", world), Role.VIEW, query=("after", "wait_s")),
+    Operation(web.get("/v1/player/agent", agent), Role.VIEW, is_signed=True),
+    Operation(web.get("/v1/player/view", view), Role.VIEW, is_signed=True),
+    Operation(web.get("/v1/player/rows", rows), Role.VIEW, query=("table", "prefix", "after", "limit"), is_signed=True),
+    Operation(web.get("/v1/player/events", events), Role.VIEW, query=("from", "wait_s"), is_signed=True),
+    Operation(web.get("/v1/player/actions/{action_id}", receipt), Role.VIEW, is_signed=True),
+)
