@@ -8,7 +8,6 @@ has nodes of both kinds. The supervisor therefore records the internal port of e
 from __future__ import annotations
 
 import json
-import re
 from pathlib import Path
 
 from agentworld_client.credentials import Endpoint, internal_credentials
@@ -51,7 +50,6 @@ def read_internal_port(folder: Path, node_id: str) -> InternalPort | None:
 def read_internal_key(folder: Path) -> InternalKey | None:
     """Return the internal key in a world directory, or None if it is missing, unreadable or damaged."""
     try:
-        secret = (folder / INTERNAL_KEY_FILE).read_text().strip()
-    except (OSError, ValueError):
+        return InternalKey.parse((folder / INTERNAL_KEY_FILE).read_bytes())
+    except OSError:
         return None
-    return InternalKey(secret) if re.fullmatch("[0-9a-f]{64}", secret) else None

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping
 
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
-from agentworld_core.access import ACCESS_FILE, AccessPolicy
+from agentworld_core.access import ACCESS_FILE, AccessPolicy, InternalKey
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.manifests.world_spec import WorldSpec
@@ -75,9 +74,8 @@ def read_policy(world: str, owned_secrets: Mapping[str, Object]) -> AccessPolicy
 def read_internal_key(world: str, owned_secrets: Mapping[str, Object]) -> str:
     """Return the internal key from its Secret, or else from the policy. Return an empty string if both are lost."""
     secret = select_access_secrets(owned_secrets).get(objects.internal_secret(world), {})
-    entry = data_of(secret).get(INTERNAL_KEY_ENTRY, b"").strip()
-    if re.fullmatch(rb"[0-9a-f]{64}", entry):
-        return entry.decode()
+    if key := InternalKey.parse(data_of(secret).get(INTERNAL_KEY_ENTRY, b"")):
+        return key.secret
     policy = read_policy(world, owned_secrets)
     return "" if policy is None else policy.internal_key
 
