@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from agentworld import Refused
+from agentworld import Refused, Script
 from agentworld.native import NativeScript
 from agentworld.values import reading
 from agentworld_client.util.extras import how_to_install
@@ -22,6 +22,7 @@ from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDU
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.modules.views import MAX_VIEW_BYTES, VIEW_EVENT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 _MANIFEST = ModuleManifest(
@@ -61,6 +62,12 @@ def in_both(
     return native
 
 
+def registry_of(rule: Callable[..., Any]) -> Script | None:
+    """Return the registry of a fresh copy of the script that defines a rule, or None if it cannot be built."""
+    module = _load_script_of(rule)
+    return None if module is None else module.registry
+
+
 class _LoadedScript:
     """A script loaded into both interpreters, in the state that it has at the start of a call."""
 
@@ -73,6 +80,7 @@ class _LoadedScript:
         self._scripts = scripts
         self._memory, _ = scripts.run(module_id, files)
         self._native = NativeScript(path, source)
+        self.registry = self._native.script
 
     def is_current(self) -> bool:
         """Return whether the script and the files that it imports are unchanged since they were loaded."""
@@ -88,6 +96,8 @@ class _LoadedScript:
             migrations = self._native.script.migrations
             declared = [_identify(migration.function) for migration in migrations.declared] if migrations else []
             return call_input["ctx"]["rule"] if _identify(rule) in declared else None
+        if _is_view_call(call_input):  # a script has one view, so the index is not used
+            return 0 if _identify(rule) in map(_identify, self.registry.views) else None
         subscriptions = self._native.script.actions if "action" in call_input else self._native.script.events
         kind = call_input["action" if "action" in call_input else "event"]["kind"]
         identities = [_identify(function) for _, function in subscriptions.get(kind, [])]
@@ -97,18 +107,26 @@ class _LoadedScript:
         """Call the script in MicroPython with decoded input, and return the decoded output. Raises CallFailed."""
         data = {name: part if name == "ctx" else encode_value(part) for name, part in call_input.items()}
         encoded = self._scripts.call(self._memory, encode_value(data), world).output
+        output: Any = decode_value(encoded)
+        if _is_view_call(call_input):
+            if len(encoded) > MAX_VIEW_BYTES:
+                raise CallFailed("output_too_large", f"a view has at most {MAX_VIEW_BYTES} bytes")
+            return dict(output)
         noun, stage = (ACTION, POST_ACTION) if "action" in call_input else ("event", POST_EVENT)
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
         # This raises the error that a world would report.
         may_carry = isinstance(call_input["ctx"]["rule"], dict)
         parse_output(_MANIFEST, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
-        output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 
     def call_natively(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Call a fresh copy of the script in CPython with decoded input, and return the decoded output."""
         with reading(world):
             return self._native.call(call_input)
+
+
+def _is_view_call(call_input: dict[str, Any]) -> bool:
+    return "event" in call_input and call_input["event"]["kind"] == VIEW_EVENT
 
 
 def _identify(function: Callable[..., Any]) -> tuple[str, int]:
@@ -168,7 +186,11 @@ def _describe_difference(
     Any two exceptions count as equal, because the interpreters word their errors differently.
     """
     if isinstance(sandboxed, BaseException):
-        text = (sandboxed.text or sandboxed.reason_code) if isinstance(sandboxed, CallFailed) else str(sandboxed)
+        text = str(sandboxed)
+        if isinstance(sandboxed, CallFailed):
+            text = sandboxed.text or sandboxed.reason_code
+            if sandboxed.text and sandboxed.reason_code == "out_of_fuel":  # the text is only the place
+                text = f"out_of_fuel: {text}"
         return "" if isinstance(native, BaseException) else f"it fails only in a world: {text}"
     if isinstance(native, BaseException):
         return f"it fails only in CPython: {type(native).__name__}: {native}"

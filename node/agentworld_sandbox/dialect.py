@@ -20,9 +20,10 @@ from collections.abc import Callable, Iterator
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
+from agentworld_sandbox.script_calls import certain_spellings
 
 _IO_REMEDY = "rules can access only the world's state, actions and events"
-_RANDOM_REMEDY = "use agentworld.chance: every node must draw the same number"
+_RANDOM_REMEDY = "import chance, choice, shuffle or sample from agentworld: every node must draw the same numbers"
 _TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same time"
 # The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
 _IMPORT_REMEDIES = {
@@ -32,6 +33,7 @@ _IMPORT_REMEDIES = {
 ),
     "enum": "use constants: RED = 1", "re": "use the methods of str", "decimal": "use integers",
     "random": _RANDOM_REMEDY, "secrets": _RANDOM_REMEDY, "uuid": "use action.id",
+    "hashlib": "import sha256 from agentworld; it returns the digest in hexadecimal",
     "time": _TIME_REMEDY, "datetime": _TIME_REMEDY,
     **dict.fromkeys(("asyncio", "io", "logging", "os", "pathlib", "socket", "subprocess", "threading"), _IO_REMEDY),
 }  # fmt: skip
@@ -39,9 +41,12 @@ _MODULE_ALIASES = {
     "collections.abc": "typing",
     "agentworld_core.world.payloads": "_payloads",
     "agentworld.migrations": "_migrations",
+    "agentworld.randomness": "_randomness",
     "agentworld.tracebacks": "_tracebacks",
 }
 """The flat names under which MicroPython finds these modules, because the build has no packages."""
+_NEWER_API_NAMES = ("choice", "sample", "sha256", "shuffle", "view")
+"""The same as ``agentworld.star_import.NEWER_API_NAMES``, which this package cannot import."""
 # The remedy for each built-in function that rules must not call.
 _FORBIDDEN_CALLS = {
     "id": "compare with `is`: memory addresses are not deterministic",
@@ -236,6 +241,7 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
     signatures = Signatures(name, tree)
     for rule, _ in rules_for_actions(tree):
         signatures.payload(rule)
+    _check_views(name, tree)
     _check_names(name, tree)
     _check_bases(name, tree)
     if not native:
@@ -339,14 +345,38 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
         count, description, names = _RULE_SIGNATURES[called.id]
         if called.id == "migration" and _has_table_argument(decorator):
             count, description, names = 3, "the state, a key and a row", "state, key, row"
-        parameters = function.args
-        positional_count = len(parameters.posonlyargs) + len(parameters.args)
-        requires_more = positional_count - len(parameters.defaults) > count or None in parameters.kw_defaults
-        too_many = requires_more and called.id != "on"  # the further parameters of an action's rule are its fields
-        too_few = positional_count < count and not parameters.vararg
-        if too_many or too_few:
+        # The further parameters of an action's rule are its fields.
+        too_many = _requires_more(function.args, count) and called.id != "on"
+        if too_many or _accepts_fewer(function.args, count):
             problem = f"{function.name}() is called with {description}"
             raise script_error(name, function.lineno, problem, f"write def {function.name}({names})")
+
+
+def _check_views(name: str, tree: ast.Module) -> None:
+    """Raise InvalidField if ``@view`` has parentheses, or if its function cannot take the two arguments of a view."""
+    spellings = certain_spellings(tree, "view")
+    for function in (node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)):
+        for decorator in function.decorator_list:
+            if isinstance(decorator, ast.Call) and ast.unparse(decorator.func) in spellings:
+                raise script_error(
+                    name, decorator.lineno, "@view takes no arguments", "write @view without parentheses"
+                )
+        # Only the innermost decorator gets the function itself. Another decorator may change the signature.
+        is_view = bool(function.decorator_list) and ast.unparse(function.decorator_list[-1]) in spellings
+        if is_view and (_requires_more(function.args, 2) or _accepts_fewer(function.args, 2)):
+            problem = "a view takes the state and the id of an agent"
+            raise script_error(name, function.lineno, problem, f"write def {function.name}(state, agent)")
+
+
+def _requires_more(parameters: ast.arguments, count: int) -> bool:
+    """Return whether a function requires more than ``count`` positional arguments, or any keyword argument."""
+    required = len(parameters.posonlyargs) + len(parameters.args) - len(parameters.defaults)
+    return required > count or None in parameters.kw_defaults
+
+
+def _accepts_fewer(parameters: ast.arguments, count: int) -> bool:
+    """Return whether a function accepts fewer than ``count`` positional arguments."""
+    return len(parameters.posonlyargs) + len(parameters.args) < count and not parameters.vararg
 
 
 def _has_table_argument(call: ast.expr) -> bool:
@@ -381,7 +411,7 @@ def _check_names(name: str, tree: ast.Module) -> None:
         first = min(undefined, key=lambda node: (node.lineno, node.col_offset))
         suggestions = difflib.get_close_matches(first.id, defined, 1)
         remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
-        if first.id in (*_RULE_SIGNATURES, "chance", "emit", "refuse", "start"):
+        if first.id in (*_RULE_SIGNATURES, *_NEWER_API_NAMES, "chance", "emit", "refuse", "start"):
             remedy = f"add `from agentworld import {first.id}`"
         raise script_error(name, first.lineno, f"{first.id} is not defined", remedy)
 
@@ -471,6 +501,20 @@ def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> Non
         edits.insert_closing(edits.end(star), b")")
 
 
+def _rewrite_import(edits: _Edits, node: ast.ImportFrom) -> None:
+    """Give one of our modules its flat name, or make ``from agentworld import *`` keep the script's own names.
+
+    ``agentworld.star_import`` explains the second case.
+    """
+    if node.module in _MODULE_ALIASES:
+        module_offset = edits.find_after(edits.start(node), node.module.encode())
+        edits.insert(module_offset, _MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
+    elif node.module == "agentworld" and node.names[0].name == "*":
+        own_names = f"{{name: globals()[name] for name in {_NEWER_API_NAMES!r} if name in globals()}}"
+        edits.insert(edits.start(node), f"_own_names_of_script = {own_names}; ".encode())
+        edits.insert_closing(edits.end(node), b"; globals().update(_own_names_of_script)")
+
+
 def _field_entry(node: ast.AnnAssign) -> str:
     """Return a class's field as an entry of the ``__annotations__`` tuple that library/dataclasses.py reads.
 
@@ -556,9 +600,8 @@ def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
             edits.insert(start, f"({new}{line_breaks})".encode(), replaces=end - start)
         elif isinstance(node, ast.List | ast.Tuple | ast.Set):
             _rewrite_starred(edits, node)
-        elif isinstance(node, ast.ImportFrom) and node.module in _MODULE_ALIASES:
-            module_offset = edits.find_after(edits.start(node), node.module.encode())
-            edits.insert(module_offset, _MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
+        elif isinstance(node, ast.ImportFrom):
+            _rewrite_import(edits, node)
         elif isinstance(node, ast.Dict) and None in node.keys:
             edits.insert(edits.start(node), b"(_merge(")
             edits.insert_closing(edits.end(node), b"))")

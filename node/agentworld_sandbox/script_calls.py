@@ -40,6 +40,28 @@ class ScriptCall:
 def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
     """Yield each call in a file that may be a call of the named function of ``agentworld``."""
     bindings = _count_bindings(tree)
+    imported = _imported_spellings(tree, function)
+    spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
+    constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
+            yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
+
+
+def certain_spellings(tree: ast.Module, function: str) -> set[str]:
+    """Return the names that certainly refer to a function of ``agentworld`` in a file, such as ``agentworld.view``.
+
+    A star import of another module makes the plain name uncertain, because that module may define it too.
+    """
+    spellings = _imported_spellings(tree, function) - _count_bindings(tree).keys()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom) and node.module != "agentworld":
+            spellings -= {function if alias.name == "*" else alias.asname or alias.name for alias in node.names}
+    return spellings
+
+
+def _imported_spellings(tree: ast.Module, function: str) -> set[str]:
+    """Return the names under which a file imports a function of ``agentworld``."""
     imported = set[str]()
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -48,11 +70,7 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
             }
         elif isinstance(node, ast.ImportFrom) and node.module == "agentworld":
             imported |= {alias.asname or function for alias in node.names if alias.name in (function, "*")}
-    spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
-    constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
-            yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
+    return imported
 
 
 def is_aliased(tree: ast.Module, function: str) -> bool:

@@ -1,5 +1,6 @@
 """Python's ``math`` for rule scripts: MicroPython's C functions, and Python versions of those that it lacks."""
 
+from _statistics import fsum
 from umath import (
     acos, acosh, asin, asinh, atan, atan2, atanh, cbrt, ceil, copysign, cos, cosh, degrees, e, erf, erfc, exp, exp2,
     expm1, fabs, factorial, floor, fmod, frexp, gamma, hypot, inf, isclose, isfinite, isinf, isnan, ldexp, lgamma, log,
@@ -53,18 +54,6 @@ def comb(n, k):
 
 def dist(p, q):
     return hypot(*[left - right for left, right in zip(p, q, strict=True)])
-
-
-def fsum(items):
-    """Sum exactly and round once. Every finite float is a multiple of 2**-1074, so the sum is a scaled integer."""
-    total, non_finite = 0, 0.0
-    for item in items:
-        if isfinite(item):
-            numerator, denominator = float(item).as_integer_ratio()
-            total += numerator * ((1 << 1074) // denominator)
-        else:
-            non_finite += item
-    return non_finite or total / (1 << 1074)
 
 
 def sumprod(p, q):

@@ -1,9 +1,11 @@
 """A subset of Python's ``statistics`` for rule scripts: averages and spread of integers and floats.
 
-Sums are exact and rounded once at the end, so results equal CPython's to the last digit.
+Sums are exact and rounded once at the end, so results equal CPython's to the last digit. The loops over all data
+points are in hack/python-module/statistics.c.
 """
 
-from math import frexp, fsum, isfinite, isqrt, ldexp
+from _statistics import count_values, exact_sums, fsum
+from math import isqrt
 
 
 class StatisticsError(ValueError):
@@ -12,10 +14,11 @@ class StatisticsError(ValueError):
 
 def mean(data):
     data = _at_least(1, data, "mean requires at least one data point")
-    if not _all_finite(data):
+    sums = exact_sums(data, False)
+    if sums is None:
         return sum(data)
-    numbers, scale = _as_integers(data)
-    return _quotient(sum(numbers), len(data) * scale, data)
+    total, _, scale, has_floats = sums
+    return _quotient(total, len(data) * scale, has_floats)
 
 
 def fmean(data, weights=None):
@@ -48,9 +51,7 @@ def median_high(data):
 
 
 def multimode(data):
-    counts = {}
-    for value in data:
-        counts[value] = counts.get(value, 0) + 1
+    counts = count_values(data)
     highest = max(counts.values(), default=0)
     return [value for value, count in counts.items() if count == highest]
 
@@ -78,22 +79,22 @@ def quantiles(data, *, n=4, method="exclusive"):
 
 def variance(data, xbar=None):
     data = _at_least(2, data, "variance requires at least two data points")
-    return _quotient(*_variance(data, xbar, len(data) - 1), data if xbar is None else [xbar, *data])
+    return _quotient(*_variance(data, xbar, len(data) - 1))
 
 
 def pvariance(data, mu=None):
     data = _at_least(1, data, "pvariance requires at least one data point")
-    return _quotient(*_variance(data, mu, len(data)), data if mu is None else [mu, *data])
+    return _quotient(*_variance(data, mu, len(data)))
 
 
 def stdev(data, xbar=None):
     data = _at_least(2, data, "stdev requires at least two data points")
-    return _square_root(*_variance(data, xbar, len(data) - 1))
+    return _square_root(*_variance(data, xbar, len(data) - 1)[:2])
 
 
 def pstdev(data, mu=None):
     data = _at_least(1, data, "pstdev requires at least one data point")
-    return _square_root(*_variance(data, mu, len(data)))
+    return _square_root(*_variance(data, mu, len(data))[:2])
 
 
 def _at_least(count, data, message):
@@ -103,52 +104,29 @@ def _at_least(count, data, message):
     return data
 
 
-def _all_integers(data):
-    for value in data:
-        if not isinstance(value, int):
-            return False
-    return True
-
-
-def _all_finite(data):
-    return all([isinstance(value, int) or isfinite(value) for value in data])
-
-
-def _as_integers(data):
-    """Return the values multiplied by a power of two that makes all of them integers, and that power."""
-    if _all_integers(data):
-        return data, 1
-    if not _all_finite(data):
+def _finite_sums(data, with_squares):
+    sums = exact_sums(data, with_squares)
+    if sums is None:
         raise ValueError("inf or nan encountered in data")
-    parts = []
-    for value in data:
-        if isinstance(value, int):
-            parts.append((int(value), 0))
-        else:
-            fraction, exponent = frexp(value)
-            parts.append((int(ldexp(fraction, 53)), exponent - 53))
-    lowest = min(0, min([exponent for _, exponent in parts]))
-    return [number << exponent - lowest for number, exponent in parts], 1 << -lowest
+    return sums
 
 
 def _variance(data, center, divisor):
-    """Return a variance as an exact fraction ``(numerator, denominator)``.
+    """Return a variance as an exact fraction, and whether any input is a float: ``(numerator, denominator, bool)``.
 
     It is the sum of the squared deviations from ``center``, divided by ``divisor``. A ``center`` of None stands for the
     mean.
     """
     if center is not None:
-        squares, scale = _as_integers([(value - center) * (value - center) for value in data])
-        return sum(squares), scale * divisor
-    numbers, scale = _as_integers(data)
-    total = sum(numbers)
-    numerator = len(data) * sum([number * number for number in numbers]) - total * total
-    return numerator, len(data) * scale * scale * divisor
+        total, _, scale, has_floats = _finite_sums([(value - center) * (value - center) for value in data], False)
+        return total, scale * divisor, has_floats
+    total, squares, scale, has_floats = _finite_sums(data, True)
+    return len(data) * squares - total * total, len(data) * scale * scale * divisor, has_floats
 
 
-def _quotient(numerator, denominator, data):
+def _quotient(numerator, denominator, has_floats):
     """Divide, and return an int if the division is exact and all data points are integers, as CPython does."""
-    if numerator % denominator == 0 and _all_integers(data):
+    if not has_floats and numerator % denominator == 0:
         return numerator // denominator
     return numerator / denominator
 

@@ -68,7 +68,7 @@ FAULTS = {
     "float": "line 27, in broken: TypeError: water: a float cannot be kept",
     "large row": "line 27, in broken: row marks/large: 5003 bytes exceed",
     "kind": "line 27, in broken: emits[1].kind: must be a kind",
-    "fuel": "line 27, in broken: it needs more than its max_gas",
+    "fuel": "line 27, in broken: it needs more than the world's fuel limit",
     "memory": "line 46, in broken: MemoryError",
 }
 ONLY_IN_THE_SANDBOX = ("fuel", "memory")

@@ -11,10 +11,10 @@ import pytest
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules import sandbox as structure
+from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallLimits, ModuleCall
 from agentworld_node.cli import json_values
 from agentworld_sandbox import WasmSandbox
-from agentworld_sandbox.sandbox import MAX_FUEL
 from tests.unit.sandbox.wat import module, run
 
 ROOT = Path(__file__).parents[3]
@@ -45,7 +45,7 @@ def test_the_counter_gives_the_output_that_the_guide_shows(sandbox: WasmSandbox)
 
 def test_the_guide_states_the_actual_limits() -> None:
     for words in (
-        f"at most {MAX_FUEL:,}",
+        f"at most {SYSTEM_LIMITS.max_gas:,}",
         f"at most {structure.MAX_MEMORY_BYTES >> 20} MiB",
         f"larger than {structure.MAX_CODE_BYTES >> 20} MiB",
         f"{structure.MAX_FUNCTIONS:,} functions",

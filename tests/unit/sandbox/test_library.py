@@ -111,3 +111,80 @@ def test_heapq_bisect_and_statistics_give_the_same_results_as_cpython(tmp_path):
             }
             data = encode_value({"ctx": {}, "state": b"", "action": encode_value(action)})
             assert decode_value(scripts.call(memory, data, fuel=10**9).output)["result"] == exercise(numbers, divisor)
+
+
+EDGE_CASES = [
+    "[drained([(n * 7 % 5, -n) for n in range(20)]), drained([[n % 3, str(n)] for n in range(9)] + [[]])]",
+    "drained([2**40, 1.5, -(2**70), True, 1, 1.0, -3]), drained(Heap('hello')), drained([(1.5,), (1,), (2**40,)])",
+    "heapq.heappush((), 1)",
+    "drained([(1, 'a'), (1, 2)])",
+    "heapq.heapify(shrinking_heap())",
+    "[find(a, 2, lo, hi) for find in SEARCHES for a in ([1, 2, 2, 3], (1, 2.0), range(9)) for lo, hi in BOUNDS]",
+    "bisect.bisect_left(a='abcd', x='c', hi=None, key=None), bisect.bisect([[1], [2]], 1, key=max)",
+    "bisect.bisect([1], 1, -1)",
+    "bisect.bisect([1], 1, 0, 9)",
+    "[function(data) for function in AVERAGES for data in EXTREMES]",
+    "[function(data) for function in SPREADS for data in EXTREMES[2:]]",
+    "statistics.mean([1, math.inf]), statistics.fmean([1, 2.5], [3, 0.1]), math.fsum([]), math.fsum([math.nan, 1])",
+    "math.fsum([1e100, 1, -1e100, 2**53 + 1, True]), math.fsum([0.1] * 10), statistics.multimode('abcbc')",
+    "statistics.mean(['1'])",
+    "math.fsum(['1'])",
+]
+EDGES = f"""\
+import bisect, heapq, math, statistics
+from agentworld import on
+
+SEARCHES = bisect.bisect_left, bisect.bisect_right
+BOUNDS = (0, None), (1, 2), (2, 1), (0, -1)
+AVERAGES = statistics.mean, statistics.fmean, math.fsum
+SPREADS = statistics.variance, statistics.pvariance, statistics.stdev, statistics.pstdev
+EXTREMES = [
+    [1e300, 1e-300, -1e300, 3], [5e-324, 5e-324, 0.0, 2e-323], [2**70, -1, 0.1, 2**30], [True, False, True, 7],
+    [-(2**30), 2**30 - 1] * 9, [2.0**80, 2.0**90], [0.0, 0.0], [1e-9 * n + 1e9 for n in range(50)],
+]
+
+class Heap(list):
+    pass
+
+class Shrinker:
+    def __init__(self, heap):
+        self.heap = heap
+    def __lt__(self, other):
+        self.heap.clear()
+        return True
+
+def shrinking_heap():
+    heap = []
+    heap += [Shrinker(heap) for _ in range(9)]
+    return heap
+
+def drained(heap):
+    heapq.heapify(heap)
+    return [(heapq.heappop(heap), list(heap)) for _ in range(len(heap))]
+
+CASES = [{", ".join(f"lambda: ({text})" for text in EDGE_CASES)}]
+
+@on("x.run")
+def run(state, action, index: int):
+    try:
+        return repr(CASES[index]())
+    except Exception as error:
+        return type(error).__name__
+"""
+
+
+@pytest.fixture(scope="module")
+def edges(tmp_path_factory):
+    """The rule of EDGES in CPython, and the script's memory in MicroPython."""
+    path = tmp_path_factory.mktemp("edges") / "x.py"
+    path.write_text(EDGES)
+    memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", EDGES.encode(), None))
+    return runpy.run_path(str(path))["run"], memory
+
+
+@pytest.mark.parametrize("index", range(len(EDGE_CASES)), ids=EDGE_CASES)
+def test_unusual_arguments_give_the_same_results_and_errors_as_cpython(edges, index):
+    run, memory = edges
+    action = {"action_id": "", "actor_id": "", "kind": "x.run", "payload": {"index": index}}
+    data = encode_value({"ctx": {}, "state": b"", "action": encode_value(action)})
+    assert decode_value(scripts.call(memory, data, fuel=10**8).output)["result"] == run({}, None, index)

@@ -146,7 +146,7 @@ def test_only_an_edit_of_the_library_code_changes_the_hash(
     for change in (add_documentation, delete_docstrings):
         edit_library(change)
         assert module_hash() == original, change.__name__
-    for old, new in (("= 2**20", "= 2**21"), ("a whole number", "an integer"), ("1 << 1074", "1 << 1075")):
+    for old, new in (("= 2**20", "= 2**21"), ("a whole number", "an integer"), ("nextafter(x, 0)", "nextafter(x, 1)")):
         edit_library(lambda text: text.replace(old, new))  # noqa: B023 - called immediately
         assert module_hash() != original, old
 

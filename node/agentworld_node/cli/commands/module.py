@@ -250,6 +250,8 @@ def _create_caller(code: bytes, fuel: int, world: Readable | None = None) -> _Ca
             return sandbox.call(call)
         except CallFailed as failure:
             message = failure.text or f"{failure.reason_code}: {failure.message}"
+            if failure.text and failure.reason_code == "out_of_fuel":  # the text is only the place
+                message = f"out_of_fuel: {failure.text}: {failure.message}"
             raise ModuleRunFailed(f"{entry}: {message}") from None
 
     return call
