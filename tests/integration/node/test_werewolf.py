@@ -1,0 +1,106 @@
+"""Werewolf on a node process: a villager with a Player token tries every route, and learns no secret."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import re
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+from agentworld.world import World
+from agentworld_client.agent import connect
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.player_requests import sign_request
+from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
+from tests.integration.node.cluster_of_nodes import until
+from tests.integration.node.protected_node import TOKENS, ProtectedNode
+from tests.unit.node.material import WORLD, Material, now_ms, signer
+
+pytestmark = pytest.mark.integration
+
+RULES = Path(__file__).parents[3] / "examples/werewolf/werewolf.py"
+VILLAGE = ["ada", "bob", "cy", "di", "eve", "fay", "gus"]
+TABLES = ["werewolf.roles", "werewolf.choices", "werewolf.inspected", "mail", "agents", "objects", "seals"]
+CLOCKS = re.compile(r'"(height|next|time_ms|now_ms)": ?\d+')
+
+
+@pytest.fixture
+async def node(tmp_path):
+    genesis = World(RULES)._chain.genesis
+    parameters = dataclasses.replace(genesis.parameters, random_seed="", beat_ms=0)
+    material = Material(tmp_path, validators=("v0",), parameters=parameters, modules=genesis.modules)
+    process = ProtectedNode(tmp_path, material=material)
+    process.initial_policy = dataclasses.replace(process.initial_policy, tls=None)
+    process.start()
+    try:
+        await process.apply()
+        await until(process.is_ready, "the node is ready")
+        yield process
+    finally:
+        process.end()
+
+
+async def try_every_route(node, player, action_id):
+    """Return the status and the body of a signed request to every route, without heights and times."""
+    values = {"action_id": action_id, "hash": action_id, "key:.+": "row/werewolf/roles/bob", "name": "main.js"}
+    answers = {}
+    for operation in (*OPERATIONS, OPENAPI_OPERATION):
+        path = re.sub(r"\{(.*?)\}", lambda match: values.get(match[1], "1"), operation.path)
+        queries = [{}]
+        if path == "/v1/player/rows":
+            queries = [{"table": table, "prefix": prefix} for table in TABLES for prefix in ("", *VILLAGE)]
+        for query in queries:
+            headers = sign_request(signer(player), WORLD, agent_id=player, time_ms=now_ms(), path=path, query=query)
+            method = operation.route.method
+            response, body = await node.request(
+                method, node.url + path, TOKENS["players"], params=query, headers=headers
+            )
+            answers[method, path, json.dumps(query)] = response.status, CLOCKS.sub(r'"\1":0', body)
+    return answers
+
+
+async def test_a_villager_learns_nothing_from_any_route(node):
+    async with AsyncExitStack() as stack:
+        auditor = await stack.enter_async_context(GatewayClient(node.url, token=TOKENS["auditors"]))
+        players = {
+            name: await stack.enter_async_context(
+                connect(node.url, agent=name, key=signer(name), token=TOKENS["players"])
+            )
+            for name in VILLAGE
+        }
+        await asyncio.gather(*(player.register() for player in players.values()))
+        joins = dict(
+            zip(VILLAGE, await asyncio.gather(*(me.act("werewolf.join") for me in players.values())), strict=True)
+        )
+        roles = await auditor.rows("werewolf", "roles")
+        villager, wolf = (next(name for name in VILLAGE if roles[name] == role) for role in ("villager", "werewolf"))
+        whisper = players[wolf].agent.act("werewolf.whisper", {"text": "tonight we feast"})
+        before = await try_every_route(node, villager, whisper.action_id)
+
+        await players[wolf].submit(whisper)
+        await asyncio.gather(
+            *(players[name].act("werewolf.choose", player=villager) for name in VILLAGE if name != villager)
+        )
+        after = await try_every_route(node, villager, whisper.action_id)
+        seen_by_wolf = await try_every_route(node, wolf, whisper.action_id)
+        key_scope = (await auditor.player_world())["key_scope"]
+
+    assert after == before
+    assert "tonight we feast" in repr(seen_by_wolf)
+    data = {request: body for request, (status, body) in after.items() if status == 200 and "/v1/" in request[1]}
+    assert {path for _, path, _ in data} == {
+        f"/v1/player/{name}" for name in ("world", "agent", "view", "rows", "events")
+    }
+    assert f'{{"{villager}":"villager"}}' in repr(data).replace(" ", "")
+    # The other players are named in the list of the living, but never beside a role.
+    assert not re.search(rf'"({"|".join(set(VILLAGE) - {villager})})": ?"', repr(data))
+    assert '"werewolves"' not in repr(data)
+    own_events = json.loads(data["GET", "/v1/player/events", "{}"])["events"]
+    own_hashes = {signer(villager).public_key.hex(), key_scope, *(event["caused_by"] for event in own_events)}
+    assert joins[villager].action_id in own_hashes
+    assert {*re.findall("[0-9a-f]{64}", repr(data))} <= own_hashes
+    assert not any(receipt.action_id in repr(data) for name, receipt in joins.items() if name != villager)
