@@ -82,7 +82,7 @@ class FastChain(MemoryChain):
         if start > height:
             start, tree = 0, self._first_tree
         for block in self._journal.kept[start:height]:
-            tree = tree.update(block.records | {key.encode(): data for key, data in block.rows.items()})
+            tree = tree.update(block.changes())
         self._replayed = height, tree
         return tree
 
@@ -118,7 +118,7 @@ class FastChain(MemoryChain):
         block = FastBlock(self._head.world_id, self._head.height + 1, time_ms, actions)
         self._is_in_block = True
         events, undelivered = self._execute(block)
-        block.records, block.rows = self._draft.end_block()
+        block.records = self._draft.end_block()
         self._journal.kept.append(block)
         self._head.height, self._head.time_ms = block.height, time_ms
         self._is_in_block = False

@@ -22,7 +22,10 @@ _MIN_CACHED_ROWS = 1024
 
 
 class RowCache(dict[str, bytes | None]):
-    """The current encoding of rows by state key, or None for a missing row. Other rows are loaded from ``tree``."""
+    """The current encoding of rows by state key, or None for a missing row. Other rows are loaded from ``tree``.
+
+    The shortcut uses it as ``Reading.had``, so it also has outdated entries of other records that rules have read.
+    """
 
     tree: Tree
 
@@ -45,7 +48,7 @@ class Actor:
 class FastDraft(StateDraft):
     """A draft that spans all blocks of a world.
 
-    To change an existing row without the kernel, set it in both ``rows`` and ``written``. ``actors`` has the agents
+    To change an existing row without the kernel, set it in both ``rows`` and ``unsaved_rows``. ``actors`` has the agents
     whose records are outdated, by id. Call ``release`` before the kernel executes an action of one of them.
     """
 
@@ -53,10 +56,8 @@ class FastDraft(StateDraft):
         super().__init__(base)
         self.rows = RowCache()
         self.rows.tree = base
-        self.written: dict[str, bytes | None] = {}
+        self.unsaved_rows: dict[str, bytes | None] = {}
         self.actors: dict[str, Actor] = {}
-        self._unsaved_rows: dict[str, bytes | None] = {}
-        self._rows_of_block: dict[str, bytes | None] = {}
         self._row_undo_log: dict[str, bytes | None] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -69,7 +70,7 @@ class FastDraft(StateDraft):
     def undo(self) -> None:
         super().undo()
         self.rows.update(self._row_undo_log)
-        self.written.update(self._row_undo_log)
+        self.unsaved_rows.update(self._row_undo_log)
         self._row_undo_log = {}
 
     def encoded(self, kind: type[Record], name: str | int, second: str | int = "", *, key: bytes = b"") -> bytes | None:
@@ -82,7 +83,7 @@ class FastDraft(StateDraft):
         if kind is RowRecord:
             key = f"row/{name}/{second}"
             self._row_undo_log.setdefault(key, self.rows[key])
-            self.rows[key] = self.written[key] = None if record is None else record.encode()
+            self.rows[key] = self.unsaved_rows[key] = None if record is None else record.encode()
             return
         if kind is AgentRecord and record is None:
             self.release(str(name))
@@ -141,30 +142,23 @@ class FastDraft(StateDraft):
             self.put(DrawRecord(actor.counters), actor_id)
         self._undo_log = undo_log
 
-    def end_block(self) -> tuple[dict[bytes, bytes | None], dict[str, bytes | None]]:
-        """Return the records and the rows that the block has changed, by state key. Actors are not included."""
-        self._collect_rows()
-        rows, self._rows_of_block, self._row_undo_log = self._rows_of_block, {}, {}
+    def end_block(self) -> dict[bytes, bytes | None]:
+        """Return the records that the block has changed, by state key, without its rows and actors."""
+        self._row_undo_log = {}
         records = self._save_records()
         # Rules that use ever new keys, such as the numbers of orders, would otherwise fill the cache with deleted rows.
         if len(self.rows) > _MIN_CACHED_ROWS + 2 * self._base.count:
             self._save_rows()
             self.rows.clear()
-        return records, rows
-
-    def _collect_rows(self) -> None:
-        self._unsaved_rows.update(self.written)
-        self._rows_of_block.update(self.written)
-        self.written.clear()
+        return records
 
     def _save_rows(self) -> None:
-        self._collect_rows()
-        if self._unsaved_rows:
-            changes = {key.encode(): data for key, data in self._unsaved_rows.items()}
+        if self.unsaved_rows:
+            changes = {key.encode(): data for key, data in self.unsaved_rows.items()}
             saved = self._base.update(changes)
             self._scan_tree = saved if self._scan_tree is self._base else self._scan_tree.update(changes)
             self._base = self.rows.tree = saved
-            self._unsaved_rows = {}
+            self.unsaved_rows.clear()
 
     def _save_records(self) -> dict[bytes, bytes | None]:
         if not self.changed:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, overload
 
 from agentworld.fast.actions import AnyAction, to_envelope
 from agentworld.fast.encoding import read
+from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import (
     ActionBatch,
@@ -58,7 +59,7 @@ class FastBlock:
     - ``modules``: the module that handles each kind of action that took the shortcut.
     - ``counts``: for each action that took the shortcut, the number from which its random numbers follow.
     - ``draws``: the counters that the kernel has changed.
-    - ``records`` and ``rows``: the changes of the state.
+    - ``records``: the changes of the state, except for rows, nonces and counters.
     """
 
     def __init__(self, world_id: str, height: int, time_ms: int, actions: Sequence[AnyAction]):
@@ -69,7 +70,6 @@ class FastBlock:
         self.counts: list[int] = []
         self.draws: dict[str, dict[str, int]] = {}
         self.records: dict[bytes, bytes | None] = {}
-        self.rows: Rows = {}
 
     @cached_property
     def action_ids(self) -> list[str]:
@@ -115,6 +115,16 @@ class FastBlock:
         if is_wanted(NONCES_USED) and (payload := self._describe_nonces()):
             events.append(WorldEvent(first_ids[-1], self.height, "", NONCES_USED, payload))
         return events
+
+    def changes(self) -> dict[bytes, bytes | None]:
+        """Return the records and the rows that the block has changed, by state key."""
+        rows = _rows_in(self.head)
+        for outcome in self.outcomes:
+            if isinstance(outcome, Executed):
+                rows |= _rows_in(outcome.events)
+            elif not isinstance(outcome, str):
+                rows |= outcome.rows if isinstance(outcome, Changes) else outcome
+        return self.records | {key.encode(): data for key, data in rows.items()}
 
     def bundle(self) -> BlockBundle:
         """Build the block in the form that the rest of the library reads. It has no hashes and no signatures."""
@@ -173,6 +183,15 @@ class FastBlock:
         if draws:
             return {"used": used, "draws": draws}
         return {"used": used} if used else {}
+
+
+def _rows_in(events: Sequence[WorldEvent]) -> Rows:
+    payloads: list[Any] = [event.payload for event in events if event.kind == MODULE_ROWS_CHANGED]
+    return {
+        f"row/{payload['module_id']}/{key}": None if row is None else encode_value(row)
+        for payload in payloads
+        for key, row in payload["rows"].items()
+    }
 
 
 def _count_events(outcome: Outcome) -> int:

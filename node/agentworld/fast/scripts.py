@@ -25,31 +25,32 @@ from agentworld_core.world.tree import MAX_KEY_BYTES
 _PLAIN_TYPES = (int, float, str, bytes, list, tuple, dict, set, type(None))
 
 
-class _UncachedRows:
+class _LoadedEntries(dict[str, bytes | None]):
     def __init__(self, world: Readable):
+        super().__init__()
         self._world = world
 
-    def __getitem__(self, key: str) -> bytes | None:
-        return self._world.read(key.encode())
+    def __missing__(self, key: str) -> bytes | None:
+        data = self[key] = self._world.read(key.encode())
+        return data
 
 
-class FastReading(Reading):
-    """The cache of one call, with ``stored``: the encoding that each row had before the call, by state key."""
-
-    def __init__(self, world: Readable, stored: Mapping[str, bytes | None] | None = None):
-        super().__init__(world)
-        self.stored = _UncachedRows(world) if stored is None else stored
+def create_reading(world: Readable, had: dict[str, bytes | None] | None = None) -> Reading:
+    """Create the cache for a call of a resident script. Its ``had`` must load a missing row by itself."""
+    reading = Reading(world)
+    reading.had = _LoadedEntries(world) if had is None else had
+    return reading
 
 
 class _FastRows(Rows):
     """A table whose most frequent operations use the cache of the call directly. ``Rows`` raises all errors.
 
-    The methods repeat a few lines, because one more Python call for each row would slow down an action by a tenth.
+    The methods repeat a few lines, because a further Python call for each row would cost several percent of an action.
     """
 
     def get(self, key: str, default: Any = None) -> Any:
         try:
-            call: Any = calls[-1]
+            call = calls[-1]
             call.last_row = state_key = self._prefix + key
         except (IndexError, TypeError):
             return super().get(key, default)
@@ -57,13 +58,13 @@ class _FastRows(Rows):
         if state_key in now:
             row = now[state_key]
         else:
-            data = call.had[state_key] = call.stored[state_key]
+            data = call.had[state_key]
             row = now[state_key] = None if data is None else read(data)[0]
         return default if row is None else row
 
     def __getitem__(self, key: str) -> Any:
         try:
-            call: Any = calls[-1]
+            call = calls[-1]
             call.last_row = state_key = self._prefix + key
         except (IndexError, TypeError):
             return super().__getitem__(key)
@@ -71,20 +72,30 @@ class _FastRows(Rows):
         if state_key in now:
             row = now[state_key]
         else:
-            data = call.had[state_key] = call.stored[state_key]
+            data = call.had[state_key]
             row = now[state_key] = None if data is None else read(data)[0]
         if row is None:
             raise KeyError(key)
         return row
 
-    def __contains__(self, key: str) -> bool:
-        return self.get(key) is not None
-
     def setdefault(self, key: str, default: Any) -> Any:
-        row = self.get(key)
+        try:
+            call = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().setdefault(key, default)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            data = call.had[state_key]
+            row = now[state_key] = None if data is None else read(data)[0]
         if row is None:
             row = self[key] = default
         return row
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key) is not None
 
     def __setitem__(self, key: str, row: Any) -> None:
         if row is not None and calls and type(key) is str and not self._module:
@@ -226,7 +237,7 @@ class FastSandbox:
                 given[name] = decode_value(given[name])
         assert call.world is not None, "every world in this process has a protocol version with rows"
         with alone:
-            calls.append(FastReading(call.world))
+            calls.append(create_reading(call.world))
             try:
                 return script.run(given, given["state"])
             except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it

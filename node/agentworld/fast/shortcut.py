@@ -19,8 +19,8 @@ from agentworld.fast.actions import FastAction
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, read, write
 from agentworld.fast.journal import Changes, FastBlock, Outcome, Rows
-from agentworld.fast.scripts import FastReading, FastSandbox, ResidentScript, encode_output, failure_of
-from agentworld.values import alone, asking, calls
+from agentworld.fast.scripts import FastSandbox, ResidentScript, create_reading, encode_output, failure_of
+from agentworld.values import Reading, alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
 from agentworld_core.ids import is_kind
@@ -56,6 +56,7 @@ _EMPTY_STATE = encode_value({})
 # Together with the largest state and result, these stay below the 256 KiB of a script's output.
 _MAX_CHANGED_ROWS = 32
 _MAX_EMITS_BYTES = 32 * 1024
+_create_object = object.__new__
 _MAX_CACHED = 1024
 _MAX_CACHED_PAYLOAD_BYTES = 64
 
@@ -63,19 +64,15 @@ _MAX_CACHED_PAYLOAD_BYTES = 64
 class _LazyAction(Action):
     """The action that a rule receives. Most rules never read its id, which takes two hashes."""
 
-    def __init__(self, source: FastAction, actor: str, kind: str, time_ms: int):
-        self._source = source
-        self.actor = actor
-        self.kind = kind
-        self.time_ms = time_ms
+    source: FastAction
 
     @cached_property
     def id(self) -> str:  # type: ignore[override]
-        return self._source.action_id
+        return self.source.action_id
 
     @cached_property
     def payload(self) -> dict[str, Any]:  # type: ignore[override]
-        return asking(read(self._source.payload_cbor)[0], _MissingField)
+        return asking(read(self.source.payload_cbor)[0], _MissingField)
 
 
 _LazyAction.__name__ = Action.__name__  # error messages name the class
@@ -100,7 +97,7 @@ class _Route:
 
     def _call_with_fields(self, state: Any, action: _LazyAction) -> Any:
         """Call a rule that declares its fields. Checking them costs more than most rules, so it is done once."""
-        data = action._source.payload_cbor  # noqa: SLF001
+        data = action.source.payload_cbor
         payload = action.payload = asking(read(data)[0], _MissingField)
         if data in self._accepted:
             return self.first_rule(state, action, **payload)
@@ -130,27 +127,24 @@ class Shortcut:
         """Execute a block's next actions up to the first that needs the kernel, and return how many events they had."""
         with alone:
             previous = agentworld.script
-            calls.append(reading := FastReading(StateReader(self._draft), self._draft.rows))
+            calls.append(reading := create_reading(StateReader(self._draft), self._draft.rows))
             try:
                 return self._execute(block, reading)
             finally:
                 calls.pop()
                 agentworld.script = previous
 
-    def _execute(self, block: FastBlock, reading: FastReading) -> int:  # noqa: C901, PLR0912, PLR0915 - a call costs 1 % of an action
-        draft, digest, time_ms, actions, outcomes = (
-            self._draft,
-            self._digest,
-            block.time_ms,
-            block.actions,
-            block.outcomes,
-        )
-        actors, stored, written, counts = draft.actors, draft.rows, draft.written, block.counts
-        now, had = reading.now, reading.had
-        current_kind, events = "", 0
+    def _execute(self, block: FastBlock, reading: Reading) -> int:  # noqa: C901, PLR0912, PLR0915
+        """Run the loop of ``execute``. It is one function with local variables, because it decides the mode's speed."""
+        draft, digest, time_ms = self._draft, self._digest, block.time_ms
+        actors, stored, now = draft.actors, draft.rows, reading.now
+        store_rows, mark_unsaved = stored.update, draft.unsaved_rows.update
+        actions, outcomes, counts = block.actions, block.outcomes, block.counts
+        current_kind, prefix, old_state, events = "", "", b"", 0
         route: Any = None
         script: Any = None
-        old_state = b""
+        rule: Any = None
+        outcome: Outcome | None
         for position in range(len(outcomes), len(actions)):
             action = actions[position]
             if type(action) is not FastAction:
@@ -159,9 +153,10 @@ class Shortcut:
             if kind != current_kind:
                 if (route := self._route_of(kind)) is None:
                     break
-                current_kind, old_state = kind, self._state_of(route)
+                current_kind, prefix, rule, old_state = kind, route.prefix, route.rule, self._state_of(route)
                 script = agentworld.script = route.script
                 script.cause, script.refusals, script.emits, script.removed = "", [], [], {}
+                script.rule = route.first_rule
                 block.modules[kind] = route.module.module_id
             actor_id = agent.actor_id
             actor = actors.get(actor_id)
@@ -177,15 +172,15 @@ class Shortcut:
                 break
 
             now.clear()
-            had.clear()
             reading.last_row = ""
             script.chance = action_chance(digest, actor_id, kind, count)
             script.draw = 0
-            script.rule = route.first_rule
-            state = {} if old_state == _EMPTY_STATE else read(old_state)[0]
-            outcome: Outcome | None = None
+            trigger = _create_object(_LazyAction)
+            trigger.source, trigger.actor, trigger.kind = action, actor_id, kind
+            trigger.time_ms = time_ms
+            state = {} if old_state is _EMPTY_STATE else read(old_state)[0]
             try:
-                result = route.rule(state, _LazyAction(action, actor_id, kind, time_ms))
+                result = rule(state, trigger)
             except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it
                 if not self._note_refusal(route, kind, error):
                     break
@@ -197,22 +192,21 @@ class Shortcut:
                 events += 1
             else:
                 rows: Rows = {}
-                is_update = True
+                is_update = True  # whether the rule has only changed existing rows of its own, within their limit
                 for key, row in now.items():
-                    data = write(row, NESTING)
-                    old = had[key] if key in had else stored[key]
+                    data, old = write(row, NESTING), stored[key]
                     if row is None or old is None or data is None:  # deleted, new, or not plain data
                         if row is not None or old is not None:
                             rows[key], is_update = data, False
                     elif data != old:
                         rows[key] = data
-                        if len(data) > MAX_ROW_BYTES or not key.startswith(route.prefix):
+                        if len(data) > MAX_ROW_BYTES or not key.startswith(prefix):
                             is_update = False
-                data = _EMPTY_STATE if state == {} else write(state, NESTING)
-                has_more = data != old_state or result is not None or script.emits or script.removed
-                if is_update and not has_more and len(now) <= _MAX_CHANGED_ROWS:
-                    stored.update(rows)
-                    written.update(rows)
+                data = old_state if old_state is _EMPTY_STATE and not state else write(state, NESTING)
+                is_plain = data == old_state and result is None and not script.emits and not script.removed
+                if is_update and is_plain and len(now) <= _MAX_CHANGED_ROWS:
+                    store_rows(rows)
+                    mark_unsaved(rows)
                     outcome = rows
                     events += 2 if rows else 1
                 else:
@@ -265,7 +259,7 @@ class Shortcut:
             event_count += 1
         if is_update:
             draft.rows.update(rows)
-            draft.written.update(rows)
+            draft.unsaved_rows.update(rows)
         else:
             rows = {key: None if now[key] is None else data for key, data in rows.items()}
             change_rows(draft, module_id, {key[len(route.prefix) :]: data for key, data in rows.items()})
@@ -307,7 +301,8 @@ class Shortcut:
 
     def _state_of(self, route: _Route) -> bytes:
         record = self._draft.record(ModuleStateRecord, route.module.module_id)
-        return route.first_state if record is None or not record.state else record.state
+        state = route.first_state if record is None or not record.state else record.state
+        return _EMPTY_STATE if state == _EMPTY_STATE else state
 
     def _route_of(self, kind: str) -> _Route | None:
         if kind not in self._routes:
