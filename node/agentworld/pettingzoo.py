@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,8 @@ from pettingzoo import ParallelEnv
 
 from agentworld.world import World
 from agentworld_client.events import Event
+from agentworld_client.visibility import visible_receipt
+from agentworld_core.messages import Receipt
 
 __all__ = ["WorldEnv"]
 
@@ -19,8 +22,8 @@ __all__ = ["WorldEnv"]
 class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installed for type checking
     """Base class for a PettingZoo parallel environment whose dynamics are the rules of a world.
 
-    A subclass implements ``action``, ``observe`` and ``rewards``. They can read ``self.world``, the ``World`` of the
-    current episode.
+    A subclass implements ``action``, ``encode_view`` and ``rewards``. An agent's observation then comes from the same
+    view that it would get as a player of a running world. ``self.world`` is the ``World`` of the current episode.
 
     - ``modules``: the rule scripts or .wasm files, as for ``World``.
     - ``agents``: the names of the agents.
@@ -28,6 +31,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     - ``rounds``: the number of steps after which an episode is truncated.
     - ``step_ms``: the milliseconds of world time that pass in each step.
     - ``strict``: passed to each ``World``, so that a rule that fails raises RuleFailed.
+    - ``fast`` and ``fuel_limit``: also passed to each ``World``. ``fast=True`` runs the same episodes in less time.
 
     A copy of the environment has its own world.
     """
@@ -46,6 +50,8 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         rounds: int = 100,
         step_ms: int = 0,
         strict: bool = False,
+        fast: bool = False,
+        fuel_limit: int | None = None,
     ):
         self.possible_agents = list(agents)
         self.agents: list[str] = []
@@ -53,7 +59,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         self._modules = tuple(modules)
         self._spaces = dict.fromkeys(agents, (action_space, observation_space))
         self._rounds, self._step_ms = rounds, step_ms
-        self._strict = strict
+        self._world_options: dict[str, Any] = {"strict": strict, "fast": fast, "fuel_limit": fuel_limit}
         self._observations: dict[str, Any] = {}
         self._seed: int | None = None
         self._episode = self._round = 0
@@ -71,17 +77,28 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         """
         raise TypeError(f"{type(self).__name__} must override action() to translate the choice {choice} of {agent}")
 
-    def observe(self, agent: str) -> Any:
-        """Return an agent's observation, such as a part of ``self.world.module_state("lake")``.
+    def encode_view(self, view: dict[str, Any]) -> Any:
+        """Translate an agent's view, the result of ``World.view``, to a value of the observation space.
 
-        Subclasses must override this method.
+        ``view["views"]["lake"]`` is the result of the ``@view`` function of ``lake.py``. For a script without one,
+        ``view["states"]["lake"]`` is its state. Subclasses must override this method or ``observe``.
         """
-        raise TypeError(f"{type(self).__name__} must override observe() to return the observation of {agent}")
+        raise TypeError(
+            f"{type(self).__name__} must override encode_view() or observe() to return the observation of "
+            f"{view['agent']}"
+        )
+
+    def observe(self, agent: str) -> Any:
+        """Return an agent's observation, which is its encoded view.
+
+        An override can read all of ``self.world``, including the data that the rules hide from this agent.
+        """
+        return self.encode_view(self.world.view(agent))
 
     def rewards(self, events: Sequence[Event]) -> Mapping[str, float]:
         """Return each agent's reward for the events of one step. An agent that is left out gets 0.
 
-        Subclasses must override this method.
+        The events include the private ones of all agents. Subclasses must override this method.
         """
         raise TypeError(
             f"{type(self).__name__} must override rewards() to compute the rewards for {len(events)} events"
@@ -107,7 +124,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
             self._episode += 1
         else:
             self._seed, self._episode = seed, 0
-        self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", strict=self._strict)
+        self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", **self._world_options)
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))
         self._observations = {name: self.observe(name) for name in self.agents}
@@ -118,8 +135,10 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, bool], dict[str, bool], dict[str, dict[str, Any]]]:
         """Execute the agents' choices, and return the observations, rewards, terminations, truncations and infos.
 
-        The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. An
-        agent that has left the world or was removed is terminated, and keeps its last observation.
+        The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. It
+        holds only the fields that a player may see: ``position``, ``first_event_id`` and ``event_count`` are 0, and the
+        error of a failed rule is hidden. An agent that has left the world or was removed is terminated, and keeps its
+        last observation.
         """
         names, previous_height = self.agents, self.world.height
         chosen = {name: action for name in names if (action := self.action(name, actions[name])) is not None}
@@ -128,7 +147,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         )
         infos: dict[str, dict[str, Any]] = {name: {} for name in names}
         for name, receipt in zip(chosen, receipts, strict=True):
-            infos[name]["receipt"] = receipt
+            infos[name]["receipt"] = _as_player_sees(receipt)
         rewards = dict.fromkeys(names, 0.0) | dict(self.rewards(self.world.events(start=previous_height + 1)))
         has_left = {name: self.world.value(f"agent/{name}") is None for name in names}
         observations = self._observations = {
@@ -138,3 +157,9 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         is_over = self._round >= self._rounds
         self.agents = [] if is_over else [name for name in names if not has_left[name]]
         return observations, rewards, has_left, dict.fromkeys(names, is_over), infos
+
+
+def _as_player_sees(receipt: Receipt) -> Receipt:
+    """Return a receipt without the fields that could reveal other agents' secrets. Hidden numbers become 0."""
+    fields = {field.name: getattr(receipt, field.name) for field in dataclasses.fields(Receipt)}
+    return Receipt(**dict.fromkeys(fields, 0) | visible_receipt(fields))  # type: ignore[arg-type]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import pickle
+from functools import partial
 
 import numpy as np
 import pytest
@@ -11,6 +13,7 @@ from gymnasium import spaces
 from pettingzoo.test import parallel_api_test, parallel_seed_test
 
 from agentworld.pettingzoo import WorldEnv
+from agentworld.world import RuleFailed, RuleFailedWarning
 from tests.unit.agentworld.test_world import COUNTER
 
 
@@ -58,3 +61,118 @@ def test_copied_environments_have_independent_worlds(copied):
     for env in (second, third):
         env.step({"ada": 1, "bob": 1})
     assert [list(env.observe("ada")) for env in (first, second, third)] == [[3, 1], [2, 2], [5, 3]]
+
+
+CARDS = """
+from agentworld import chance, emit, on, refuse, rows, view
+
+hands = rows("hands", private=True)
+
+
+@on("agent.register")
+def deal(state, action):
+    hands[action.actor] = chance(9)
+
+
+@on("cards.draw")
+def draw(state, action):
+    hands[action.actor] = chance(9)
+    for _ in range(hands[action.actor]):
+        emit("cards.drawn", to=[action.actor], agent=action.actor)
+
+
+@on("cards.fail")
+def fail(state, action):
+    raise ValueError(f"ada holds {hands['ada']}")
+
+
+@on("cards.think")
+def think(state, action):
+    return sum(number for number in range(5_000))
+
+
+@on("cards.fold")
+def fold(state, action):
+    refuse("nobody folds")
+
+
+@view
+def see(state, agent):
+    return hands[agent]
+"""
+MOVES = DRAW, FOLD, FAIL, THINK = "draw", "fold", "fail", "think"
+BOTH_MODES = pytest.mark.parametrize("fast", [False, True])
+
+
+class Cards(WorldEnv):
+    def __init__(self, rules, **options):
+        choices, hand = spaces.Discrete(2), spaces.Discrete(10)
+        super().__init__([rules], ["ada", "bob"], action_space=choices, observation_space=hand, rounds=5, **options)
+
+    def action(self, agent, choice):
+        return f"cards.{choice if choice in MOVES else MOVES[choice]}", {}
+
+    def encode_view(self, view):
+        return np.int64(view["views"]["cards"])
+
+    def rewards(self, events):
+        return {event.data["agent"]: 1.0 for event in events if event.name == "cards.drawn"}
+
+
+@pytest.fixture(scope="module")
+def cards(tmp_path_factory):
+    rules = tmp_path_factory.mktemp("rules") / "cards.py"
+    rules.write_text(CARDS)
+    return partial(Cards, rules)
+
+
+@pytest.mark.slow
+@BOTH_MODES
+def test_environment_with_a_view_passes_the_conformance_tests(cards, fast):
+    parallel_api_test(cards(fast=fast, strict=True), num_cycles=20)
+    parallel_seed_test(partial(cards, fast=fast, strict=True), num_cycles=5)
+
+
+@pytest.mark.slow
+def test_both_modes_and_their_copies_play_the_same_episode(cards):
+    real, fast = cards(), cards(fast=True)
+    assert real.reset(seed=3) == fast.reset(seed=3)
+    envs = [real, fast, copy.copy(fast), pickle.loads(pickle.dumps(fast))]
+    for _ in range(5):
+        first, *others = (env.step({"ada": DRAW, "bob": FOLD})[:4] for env in envs)
+        assert others == [first] * 3
+        assert first[0] == real.world.rows("cards", "hands")
+    fast.world.verify()
+
+
+@pytest.mark.slow
+@BOTH_MODES
+def test_infos_reveal_nothing_about_the_other_agent(cards, fast):
+    """Ada's card determines the number of her events, and the error of Bob's failing action quotes it."""
+    env, cards_of_ada, receipts_of_bob = cards(fast=fast), set(), set()
+    for seed in range(4):
+        env.reset(seed=seed)
+        with pytest.warns(RuleFailedWarning, match="ada holds"):
+            observations, *_, infos = env.step({"ada": DRAW, "bob": FAIL})
+        cards_of_ada.add(observations["ada"])
+        receipts_of_bob.add(dataclasses.replace(infos["bob"]["receipt"], action_id=""))
+    assert len(cards_of_ada) > 1
+    (receipt,) = receipts_of_bob
+    assert (receipt.ok, receipt.code, receipt.position) == (False, "rule_failed", 0)
+    assert env.step({"ada": DRAW, "bob": FOLD})[4]["bob"]["receipt"].message == "cards refuses it: nobody folds"
+
+
+@pytest.mark.slow
+def test_fuel_limit_reaches_the_world(cards):
+    default, limited = cards(strict=True), cards(strict=True, fuel_limit=1_000_000)
+    for env in (default, limited):
+        env.reset(seed=1)
+    assert default.step({"ada": THINK, "bob": FOLD})[4]["ada"]["receipt"].results == {"cards": sum(range(5_000))}
+    with pytest.raises(RuleFailed, match="out_of_fuel"):
+        limited.step({"ada": THINK, "bob": FOLD})
+
+
+def test_environment_without_an_observation_names_both_methods():
+    env = WorldEnv([], ["ada"], action_space=spaces.Discrete(1), observation_space=spaces.Discrete(1))
+    with pytest.raises(TypeError, match=r"override encode_view\(\) or observe\(\)"):
+        env.reset()
