@@ -16,6 +16,8 @@ from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
 
 TOWN = Path(__file__).parents[3] / "examples" / "town" / "town.py"
+WEALTH = TOWN.parents[1] / "boltzmann" / "wealth.py"
+MODES = {"kernel": {}, "fast": {"fast": True}, "unrecorded": {"fast": True, "record": False}}
 EXECUTORS = {
     "threads": partial(ThreadPoolExecutor, 4),
     "processes": partial(ProcessPoolExecutor, 2, multiprocessing.get_context("spawn")),
@@ -63,6 +65,26 @@ def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(kind):
         assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
         with pytest.raises(ValueError, match="number_processes"):
             batch_run(trade, choices, number_processes=2, executor=executor)
+
+
+def gamble(seed, mode, baseline=None):
+    world = World([WEALTH], seed=seed, strict=True, **MODES[mode]) if baseline is None else baseline.fork(f"run-{seed}")
+    agents = world.agents(f"a{number}" for number in range(10 + seed))
+    for _ in range(3):
+        world.step([agent.action("wealth.step") for agent in agents])
+    return {"people": world.rows("wealth", "people")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", EXECUTORS)
+def test_fast_runs_in_workers_give_the_rows_of_the_kernel(kind):
+    def people(model, mode, **options):
+        return [row["people"] for row in batch_run(model, {"mode": mode}, iterations=3, **options)]
+
+    real_fork, fast_fork = (partial(gamble, baseline=World([WEALTH], fast=fast)) for fast in (False, True))
+    with EXECUTORS[kind]() as executor:
+        assert people(gamble, ["fast", "unrecorded"], executor=executor) == people(gamble, "kernel") * 2
+        assert people(fast_fork, "fast", executor=executor) == people(real_fork, "kernel")
 
 
 def test_run_can_yield_several_rows():
