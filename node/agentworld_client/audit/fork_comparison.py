@@ -1,7 +1,7 @@
 """Compare a fork with its parent world, or with a sibling that was forked at the same height.
 
 Their blocks always differ, because each world has its own signatures. We therefore compare the sequence of the agents'
-actions and their outcomes.
+actions and their outcomes. The seals of transcripts are left out, because they are no decisions of an agent.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from agentworld_core.ledger.fork_state import (
 )
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
+from agentworld_core.world.actions import is_about_seal
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.tree import Tree
 
@@ -53,11 +54,15 @@ class ExecutedAction:
     def as_dict(self) -> dict[str, Any]:
         """Return the JSON receipt, extended by the action's agent, kind and payload."""
         action = self.action
-        payload: Value = action.payload_cbor
-        with suppress(MalformedEncoding):  # the world refused such a payload; show its bytes
-            payload = decode_value(action.payload_cbor)
-        done = {"actor_id": action.actor_id, "kind": action.action_kind, "payload": document(payload)}
+        done = {"actor_id": action.actor_id, "kind": action.action_kind, "payload": document(_payload_of(action))}
         return {**receipt_document(self.receipt), **done}
+
+
+def _payload_of(action: ActionEnvelope) -> Value:
+    """Return the decoded payload of an action, or its bytes if the world has refused them as malformed."""
+    with suppress(MalformedEncoding):
+        return decode_value(action.payload_cbor)
+    return action.payload_cbor
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -208,7 +213,7 @@ def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
 
 
 async def _executed_actions(source: WorldSource, start: int) -> AsyncIterator[ExecutedAction]:
-    """Yield each action from height ``start`` on with its receipt, in execution order."""
+    """Yield each action from height ``start`` on with its receipt, in execution order, except for seals."""
     while bundles := await source.blocks(start):
         for bundle in bundles:
             if bundle.batch.actions:
@@ -218,5 +223,6 @@ async def _executed_actions(source: WorldSource, start: int) -> AsyncIterator[Ex
                     message = "the receipts do not match the block's actions"
                     raise VerificationFailed(message, height=bundle.block.height, place="block.receipts_root")
                 for action, receipt in zip(bundle.batch.actions, receipts, strict=True):
-                    yield ExecutedAction(action=action, receipt=receipt)
+                    if not is_about_seal(action.action_kind, _payload_of(action)):
+                        yield ExecutedAction(action=action, receipt=receipt)
         start += len(bundles)

@@ -53,6 +53,21 @@ async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> No
     ]
 
 
+async def test_the_seals_of_transcripts_are_no_difference(tmp_path: Path) -> None:
+    world = a_world()
+    future = world.fork("other")
+    future.agent("ada").act("object.create", object_id="record-1", data="first hash")
+    for one in (world, future):
+        one.agent("ada").act("counter.add", by=2)
+    future.agent("ada").act("object.update", object_id="record-1", data="second hash")
+    for one in (world, future):
+        one.agent("ada").act("object.create", object_id="note", data=one.name)
+    found = await compared(tmp_path, future, world)
+    assert found is not None
+    assert found.alike == 1
+    assert [action["payload"]["object_id"] for action in found.as_dict()["parted"]] == ["note", "note"]
+
+
 async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path: Path) -> None:
     world = a_world()
     future = world.fork("other")
