@@ -53,7 +53,10 @@ EVENT_DESCRIPTIONS = {
         "`governance` become helpers."
     ),
     "step.beat": "A beat (periodic timer event) has occurred. The next beat is due at `due_ms`.",
-    "nonces.used": "The block has used these nonces. Each entry has the agent, the key ID and the nonce of an action.",
+    "nonces.used": (
+        "The block has used these nonces. Each entry has the agent, the key ID and the nonce of an action. In a world "
+        "with a [seed](../concepts/determinism.md#seeded-worlds), `draws` has the changed counters by agent and name."
+    ),
     "directory.scheduled": "A membership directory with new members or keys becomes active at `effective_height`.",
     "module.emitted": (
         "A module has emitted a custom event, which is named in `kind`. Other modules can subscribe to it."
@@ -197,7 +200,16 @@ def _run_scenario() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
     event_examples: dict[str, WorldEvent] = {}
     for event in events:
         event_examples.setdefault(event.kind, event)
-    return state_examples, event_examples
+    return _seeded_state() | state_examples, event_examples
+
+
+def _seeded_state() -> dict[str, Any]:
+    """Return examples of the records that only a world with a seed and a fuel limit has."""
+    return {
+        state.SeedRecord.key().decode(): state.SeedRecord(bytes(32)).to_value(),
+        state.DrawRecord.key("ada").decode(): state.DrawRecord({"agent.move": 1}).to_value(),
+        state.FuelRecord.key().decode(): state.FuelRecord(10**9).to_value(),
+    }
 
 
 def _decode_state(tree: Tree) -> dict[str, Any]:

@@ -222,7 +222,7 @@ class Parameters:
     beat_ms: Annotated[U64, APPENDED] = 0
     #: initial [maximum size](../operations/state-size.md) of the state; 0 for the default
     max_state_bytes: Annotated[U64, APPENDED] = 0
-    #: [seed](../concepts/determinism.md#random-numbers) of the random numbers; if empty, a fork keeps its parent's seed
+    #: [seed](../concepts/determinism.md#randomness) of the random numbers; if empty, a fork keeps its parent's seed
     random_seed: Annotated[ShortText, APPENDED] = ""
     #: [fuel](limits.md#the-fuel-limit) for one call of a rule; 0 for the default, or in a fork for the parent's limit
     fuel_limit: Annotated[U64, APPENDED] = 0

@@ -172,6 +172,11 @@ WORLDS_REFUSED = [
     Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), Rule("has(self.spec.genesis.beat)")),
     Case("a state limit in version 3", world("genesis", {"rules": 3, "maxStateBytes": 2**30}),
          Rule("self.maxStateBytes")),
+    Case("a seed in version 3", world("genesis", {"rules": 3, "randomSeed": "7"}), Rule("self.randomSeed")),
+    Case("a fuel limit in version 3", world("genesis", {"rules": 3, "fuelLimit": 10**9}), Rule("self.fuelLimit")),
+    Case("a seed and a fuel limit", world("genesis", {"randomSeed": "7", "fuelLimit": 10**10})),
+    Case("a long seed", world("genesis", {"randomSeed": "7" * 257}), "spec.genesis.randomSeed"),
+    Case("too much fuel", world("genesis", {"fuelLimit": 10**10 + 1}), "spec.genesis.fuelLimit"),
     Case("a party goes back", world("join", PINNED, restore={"height": 5}), Rule("self.spec.restore.newKeys")),
     Case("a party with new keys", world("join", PINNED, restore={"newKeys": True}), Rule("self.spec.restore.newKeys")),
     Case("an address without a port", world("join.addresses", ["a.example"]), "spec.join.addresses"),
@@ -462,6 +467,11 @@ EXPOSURE = [
     Case("a name for a peer id", world("network.allowedPeers", ["ada"]), format_of("spec.network.allowedPeers[]")),
     Case("a token in capitals", token(name="Team"), format_of("spec.gateway.access.tokens[].name")),
     Case("a generation of a given token", token(secretRef={"name": "a"}, generation=2), Rule("self.generation == 1")),
+    Case("players in a closed network", world("gateway.access.anonymous", "Player", network={"peers": "Members"})),
+    Case("players in an open network", token(role="Player"), Rule("anonymous != 'Player'")),
+    Case("players beside anonymous readers",
+         world("gateway.access", {"anonymous": "Read", "tokens": [{"name": "team", "role": "Player"}]},
+               network={"peers": "Members"}), Rule("self.anonymous in")),
 ]  # fmt: skip
 
 CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *FORMATS, *POD_INPUTS, *EXPOSURE]

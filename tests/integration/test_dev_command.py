@@ -130,6 +130,24 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
         assert "lake 1.0.0 is active" in dev.text()
 
 
+async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
+        monkeypatch.delenv(name, raising=False)
+    dice = tmp_path / "dice.py"
+    rules = "from agentworld import *\n@every_beat()\ndef roll(state):\n    emit('dice.fell', number=chance(1000))\n"
+    dice.write_text(f"{rules}@every_beat()\ndef spin(state):\n    while True: pass\n", encoding="utf-8")
+    async with session(dice, tmp_path / "out", "--seed", "7", "--fuel-limit", "20000000") as dev:
+        await dev.says('dice.fell {"number": 568}')  # the test vector for beat 1
+        await dev.says("fuel limit of 20000000")
+        await dev.says("to see the line")
+    (log,) = (tmp_path / "share/agentworld/.dev").glob("*/nodes/*/log")
+    (line,) = [line for line in log.read_text(encoding="utf-8").splitlines() if "out of fuel" in line]
+    assert re.search(r"dice ran out of fuel at File .*dice.py.*, line 7, in spin", line)
+
+
 async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):

@@ -135,7 +135,7 @@ class GenesisSpec:
     #: Seed of the rules' random numbers, for reproducible experiments. The numbers then depend only on the seed and on
     #: the agents' actions, and anyone who knows or guesses the seed can predict them. If it is omitted, they follow
     #: from the hash of the previous block, and a fork keeps its parent's seed. Requires protocol version 4 or later.
-    random_seed: Annotated[str | None, redacted(text(256, minLength=1)), GenesisParameter("random_seed")] = None
+    random_seed: Annotated[str | None, redacted(text(256)), GenesisParameter("random_seed")] = None
     #: Fuel (computation budget) for one call of a Python rule, or of a module that declares the highest max_gas.
     #: Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as much, and every validator must
     #: be able to execute it. Requires protocol version 4 or later.
@@ -153,8 +153,6 @@ class GenesisSpec:
                 value=self.rules,
                 remedy="omit it to use the newest protocol version",
             )
-        if self.random_seed == "":
-            raise InvalidField("must not be empty", field="randomSeed", remedy="omit it for a world without a seed")
         for name, attribute, version in _VERSIONED_FIELDS:
             if getattr(self, attribute) is not None and self.rules is not None and self.rules < version:
                 remedy = f"remove either {name} or rules"

@@ -29,9 +29,18 @@ from agentworld_core.messages import BlockBundle, Receipt
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.kernel import StepInput, replay_events, step
 from agentworld_core.world.modules.capacity import RECORD_OVERHEAD, state_limit, state_size
+from agentworld_core.world.modules.randomness import event_counter
 from agentworld_core.world.modules.sandbox import CallResult, ModuleCall
 from agentworld_core.world.modules.state_records import ArtifactTotal
-from agentworld_core.world.state import BOUNDED_STATE, AgentRecord, LeftRecord, NonceWindow, read_meta, read_rules
+from agentworld_core.world.state import (
+    BOUNDED_STATE,
+    AgentRecord,
+    DrawRecord,
+    LeftRecord,
+    NonceWindow,
+    read_meta,
+    read_rules,
+)
 from agentworld_core.world.tree import Tree
 from tests.effort import few_of, seeds
 from tests.unit.generated.inputs import APPROVER, AUTHOR, WORLD
@@ -184,8 +193,14 @@ def check_actions_one_by_one(block: GeneratedBlock) -> None:
         meta = dataclasses.replace(read_meta(result.tree), tick=result.tick - 1)
         tree = result.tree.update({b"meta": meta.encode()})
     assert outcomes(receipts) == outcomes(block.execution.receipts)
-    # The record "meta" counts events, and every step has a few of its own.
-    assert tree.update({b"meta": None}).root == block.execution.tree.update({b"meta": None}).root
+    assert without_counts_of_steps(tree).root == without_counts_of_steps(block.execution.tree).root
+
+
+def without_counts_of_steps(tree: Tree) -> Tree:
+    """Remove the record "meta", which counts the events of each step, and a seeded world's count of step.started."""
+    counters = (DrawRecord.read(tree, "") or DrawRecord({})).counters
+    counters.pop(event_counter("step.started"), None)
+    return tree.update({b"meta": None, DrawRecord.key(""): DrawRecord(counters).encode()})
 
 
 def outcomes(receipts: Sequence[Receipt]) -> list[tuple[Any, ...]]:

@@ -141,6 +141,8 @@ def _create_chain(seed: int, inputs: Inputs, sandbox: Sandbox) -> ChainState:
     )
     if scenario.version >= 4:
         parameters = dataclasses.replace(parameters, max_state_bytes=min(STATE_LIMITS))
+    if scenario.version >= 4 and seed // len(SCENARIOS) % 2 == 0:
+        parameters = dataclasses.replace(parameters, random_seed=str(seed), fuel_limit=20_000_000)
     genesis = solo_genesis(WORLD, VALIDATOR, key_of(AUTHOR), parameters=parameters, created_at_ms=0, modules=modules)
     return chain_from_genesis(genesis, sandbox=sandbox)
 

@@ -42,6 +42,12 @@ async def test_the_python_api_and_the_cli_build_the_same_described_module():
             await ada.act("purse.pay", to="bob", amount=0)
 
 
+def test_a_description_can_declare_private_tables_and_a_view():
+    declared = {"rows": ["coins"], "private_rows": ["coins"], "view": True}
+    code, manifest = embed_description(CODE, MANIFEST, json.dumps(declared).encode(), file="p")
+    assert declared.items() <= described_by([(parse_manifest(manifest), code)])["modules"]["purse"].items()
+
+
 def test_module_build_writes_a_self_contained_copy(tmp_path):
     folder = Path(shutil.copytree(FOLDER, tmp_path / "source", ignore=shutil.ignore_patterns("node_modules")))
     in_place = invoke("module", "build", folder / "purse.wasm")
@@ -74,6 +80,8 @@ def test_a_description_applies_to_kinds_matched_by_a_pattern_but_not_to_governan
         ([], "p: must be an object"),
         ({"action": {}}, "p.action: is not known here; use about, actions, events, rows"),
         ({"rows": "coins"}, "p.rows: must be a list, each text"),
+        ({"private_rows": "coins"}, "p.private_rows: must be a list, each text"),
+        ({"view": "yes"}, "p.view: must be true or false"),
         ({"events": {"Paid": {}}}, "p.events.Paid: must be a kind"),
         ({"actions": {"purse.py": {}}}, ": purse.pay, purse.richest"),
         ({"actions": {"purse.pay": {"required": ["to"]}}}, "p.actions.purse.pay.required: is none of the properties"),

@@ -314,7 +314,6 @@ spec:
                       Requires protocol version 4 or later. Fixed when the world is created.
                     type: string
                     maxLength: 256
-                    minLength: 1
                   fuelLimit:
                     description: Fuel (computation budget) for one call of a Python rule, or of a module that declares the
                       highest max_gas. Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as
@@ -3483,11 +3482,11 @@ spec:
                     type: object
                     properties:
                       anonymous:
-                        description: Role of clients without a token. None rejects their requests, Read allows reading the
-                          whole world, and Submit also allows submitting signed actions.
+                        description: Role of clients without a token. None rejects their requests. The other roles are those
+                          of tokens.
                         type: string
                         maxLength: 32
-                        enum: [None, Read, Submit]
+                        enum: [None, Read, Submit, Player]
                         default: None
                       tokens:
                         description: Bearer tokens that clients can present. Removing a token from the list revokes it, also
@@ -3511,10 +3510,11 @@ spec:
                                   as team'
                             role:
                               description: Role of the token. Read allows reading the whole world. Submit also allows submitting
-                                signed actions.
+                                signed actions. Player allows submitting, and reading only the data that the rules show to
+                                the signing agent. It requires spec.network.peers to be Members.
                               type: string
                               maxLength: 32
-                              enum: [Read, Submit]
+                              enum: [Read, Submit, Player]
                             secretRef:
                               description: Secret entry that holds the token. During a rotation, the value in the entry previous
                                 is accepted as well, or in <key>-previous if the key is not token. If omitted, a token is
@@ -3564,6 +3564,12 @@ spec:
                             message: 'generation applies only to generated tokens: rotate a token with a secretRef by editing
                               its Secret'
                             fieldPath: .generation
+                    x-kubernetes-validations:
+                    - rule: '!(self.anonymous in [''Read'', ''Submit''] && has(self.tokens) && self.tokens.exists(t, t.role
+                        == ''Player''))'
+                      message: anonymous must be None or Player if a token has the role Player, or its holders could read
+                        everything
+                      fieldPath: .anonymous
                   ingress:
                     description: Create the Ingress <world>-gateway, which routes a host name to the gateways.
                     type: object
@@ -5540,6 +5546,11 @@ spec:
               message: 'port 8081 is the internal port of a World with TLS, tokens or a closed peer network: use another port,
                 such as 4001'
               fieldPath: .network.port
+            - rule: '!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == ''Members'') || (self.gateway.access.anonymous
+                != ''Player'' && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t, t.role == ''Player'')))'
+              message: 'the role Player requires spec.network.peers: Members, because any other node could read the whole
+                world'
+              fieldPath: .network.peers
           status:
             description: Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost.
             type: object
@@ -6218,7 +6229,7 @@ spec:
                 type: object
                 properties:
                   anonymous:
-                    description: 'Role of clients without a token: None, Read or Submit. Not set without spec.gateway.access.'
+                    description: 'Role of clients without a token: None, Read, Submit or Player. Not set without spec.gateway.access.'
                     type: string
                     maxLength: 16
                   tokens:
@@ -6238,7 +6249,7 @@ spec:
                           maxLength: 63
                           minLength: 1
                         role:
-                          description: 'Role of the token: Read or Submit.'
+                          description: 'Role of the token: Read, Submit or Player.'
                           type: string
                           maxLength: 16
                         secretName:

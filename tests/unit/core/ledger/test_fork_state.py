@@ -21,6 +21,8 @@ from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, gen
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules import capacity
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_limit
+from agentworld_core.world.modules.fuel import fuel_limit_of
+from agentworld_core.world.modules.randomness import seed_digest
 from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
@@ -39,6 +41,7 @@ from agentworld_core.world.state import (
     DirectoryRecord,
     Record,
     RulesRecord,
+    SeedRecord,
     read_meta,
 )
 from tests.unit.core.ledger.chains import Chain, make_genesis
@@ -183,6 +186,22 @@ def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.M
 def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
     with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
         check_genesis(fork_genesis(export_fork_state(chain.state), rules=rules, max_state_bytes=limit))
+
+
+def test_a_fork_inherits_the_seed_and_the_fuel_limit_unless_its_genesis_sets_them(chain: Chain) -> None:
+    parent = chain_from_genesis(fork_genesis(export_fork_state(chain.state), random_seed="7", fuel_limit=10**8))
+    for fields, seed, limit in (({}, "7", 10**8), ({"random_seed": "8", "fuel_limit": 10**7}, "8", 10**7)):
+        tree = genesis_state(fork_genesis(export_fork_state(parent), name="third", **fields))
+        assert (SeedRecord.read(tree), fuel_limit_of(tree)) == (SeedRecord(seed_digest(seed)), limit)
+
+
+@pytest.mark.parametrize(
+    ("rules", "name", "value"),
+    [(3, "random_seed", "7"), (3, "fuel_limit", 10**8), (4, "fuel_limit", 10**6 - 1), (4, "fuel_limit", 10**10 + 1)],
+)
+def test_a_genesis_with_an_invalid_setting_is_refused(chain: Chain, rules: int, name: str, value: Any) -> None:
+    with pytest.raises(InvalidField, match=rf"parameters\.{name}"):
+        check_genesis(fork_genesis(export_fork_state(chain.state), rules=rules, **{name: value}))
 
 
 def export_with_records(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:

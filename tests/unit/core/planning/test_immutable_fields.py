@@ -106,13 +106,13 @@ def test_every_genesis_parameter_is_compared_if_it_is_set() -> None:
         world(
             consensus={"blockInterval": "1s", "maxActions": 512, "maxPayloadBytes": 524288},
             storage={"journalEventsPerSegment": 256, "snapshotInterval": 64},
-            genesis={"beat": "10s", "maxStateBytes": 2**30},
+            genesis={"beat": "10s", "maxStateBytes": 2**30, "randomSeed": "7", "fuelLimit": 10**9},
         )
     )
     assert isinstance(given, World)
     parameters = world_parameters(given)
     other = {
-        field.name: getattr(parameters, field.name) + 1
+        field.name: getattr(parameters, field.name) * 2
         for field in dataclasses.fields(parameters)
         if field.name not in ("leaseless", "rules")
     }

@@ -60,7 +60,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
     data.parent.mkdir(parents=True)
     unpack(tmp_path / "legacy")["whole"].rename(data)
     with pytest.raises(NotAvailable, match="not in this test"):
-        async with dev._run_dev_world(folder, [tmp_path / "rules.py"], [], Output.json):
+        async with dev._run_dev_world(folder, [tmp_path / "rules.py"], [], Output.json, {}):
             pass
     documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     (notice,) = [document["notice"] for document in documents if "notice" in document]

@@ -15,6 +15,7 @@ from agentworld.world import World
 from agentworld_core.codec import decode
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.messages import GENESIS_LIMIT
+from agentworld_core.planning.topology import world_parameters
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
 from agentworld_node.cli.commands import fork
 from agentworld_node.supervisor.manifests import read_manifests
@@ -102,6 +103,15 @@ def test_failed_fork_leaves_no_files(
     monkeypatch.setattr(fork, "minimal_manifests", lambda *_, **__: 1 / 0)
     assert invoke("fork", "--as", "test", *words).exit_code == FAILED
     assert not [*tmp_path.iterdir()]
+
+
+def test_fork_can_replace_the_seed_and_the_fuel_limit(archive: Path, tmp_path: Path) -> None:
+    words = ["fork", "--as", "test", "--source", archive, "--data", tmp_path / "test"]
+    assert "--seed: must have 1 to 256 characters" in invoke(*words, "--seed", "").stderr
+    assert invoke(*words, "--seed", 8, "--fuel-limit", 10**9).exit_code == 0
+    world = read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource
+    parameters = world_parameters(world)
+    assert (parameters.random_seed, parameters.fuel_limit) == ("8", 10**9)
 
 
 def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:

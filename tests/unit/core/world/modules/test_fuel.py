@@ -1,0 +1,112 @@
+"""A world's fuel limit replaces that of the modules which declare the maximum, and the other limits grow with it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from agentworld_core.world.modules.execution import STEP_FUEL
+from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
+from agentworld_core.world.modules.isolation import RULE_ENTRY
+from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
+from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
+from agentworld_core.world.state import FUEL_LIMITS, MAX_PROTOCOL_VERSION, FuelRecord
+from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, Program, failing, payload_of
+
+PLACE = 'File "lake.py", line 3, in fish'
+MIB = 1024 * 1024
+
+
+def create_world(
+    program: Program, fuel_limit: int = 0, *, rules: int = FUEL_LIMITS, max_gas: int = DEFAULT_FUEL_LIMIT
+) -> GovernedWorld:
+    world = GovernedWorld(rules=rules)
+    world.enter("ada")
+    limits = {**LIMITS, "max_gas": max_gas, **({"max_rows": 10**6} if fuel_limit else {})}
+    exports, events = ["reduce", RULE_ENTRY], [{"event_kinds": ["agent.moved"]}]
+    world.install("lake", program, kind="reducer", exports=exports, subscriptions=events, limits=limits)
+    if fuel_limit:
+        world.tree = world.tree.update({FuelRecord.key(): FuelRecord(fuel_limit).encode()})
+    world.sandbox.calls.clear()
+    return world
+
+
+def failures_of(world: GovernedWorld) -> list[Any]:
+    return [event.payload for event in world.events if event.kind == "module.call_failed"]
+
+
+@pytest.mark.parametrize(
+    ("max_gas", "fuel_limit", "expected"),
+    [
+        (DEFAULT_FUEL_LIMIT, 0, (DEFAULT_FUEL_LIMIT, 65_536, 65_536)),
+        (DEFAULT_FUEL_LIMIT, MIN_FUEL_LIMIT, (MIN_FUEL_LIMIT, 65_536, 65_536)),
+        (DEFAULT_FUEL_LIMIT, 40_000_000, (40_000_000, 262_144, 262_144)),
+        (DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, (MAX_FUEL_LIMIT, 65_536_000, 2 * MIB)),
+        (DEFAULT_FUEL_LIMIT - 1, MAX_FUEL_LIMIT, (DEFAULT_FUEL_LIMIT - 1, 65_536, 65_536)),
+    ],
+)
+def test_the_limits_of_a_call_follow_the_world_only_if_the_module_declares_the_maximum(
+    max_gas: int, fuel_limit: int, expected: tuple[int, int, int]
+) -> None:
+    world = create_world(lambda _: {}, fuel_limit, max_gas=max_gas)
+    world.move("ada")
+    fuel, memory_bytes, output_bytes = expected
+    assert memory_bytes <= SYSTEM_LIMITS.max_mem_bytes
+    assert world.sandbox.calls[0].limits == CallLimits(fuel=fuel, memory_bytes=memory_bytes, output_bytes=output_bytes)
+
+
+def test_a_block_has_room_for_as_many_full_calls_as_with_the_default() -> None:
+    world = create_world(lambda _: {}, MAX_FUEL_LIMIT)
+    world.sandbox.fuel = MAX_FUEL_LIMIT - 10_000  # routing uses a little fuel too
+    world.step(*[world.signed("ada", "agent.move", {"to": [1, 1]}) for _ in range(30)])
+    assert len(world.sandbox.calls) == STEP_FUEL // DEFAULT_FUEL_LIMIT
+    assert [failure["code"] for failure in failures_of(world)] == ["step_limit_exceeded"]
+
+
+def test_rules_are_still_called_alone_after_one_has_used_a_high_limit() -> None:
+    def rules(given: dict[str, Any]) -> dict[str, Any]:
+        selection = given["ctx"].get("rule")
+        if selection == {}:
+            return {"rules": ["endless", "fine"]}
+        if selection is None or selection["index"] == 0:
+            raise CallFailed("out_of_fuel", "", text=PLACE)
+        return {"new_state": b"fine"}
+
+    world = create_world(rules, 1_000_000_000)
+    result = world.move("ada")
+    assert payload_of(result, "module.state_updated")["state"] == b"fine"
+    (failure,) = failures_of(world)
+    assert result.failure_places == {(failure["trace_id"], failure["detail"]): PLACE}
+
+
+@pytest.mark.parametrize(("count", "codes"), [(2048, []), (2049, ["invalid_output"])])
+def test_twice_the_fuel_can_change_twice_the_rows(count: int, codes: list[str]) -> None:
+    world = create_world(lambda _: {"rows": {f"fish/{index}": 1 for index in range(count)}}, 2 * DEFAULT_FUEL_LIMIT)
+    world.move("ada")
+    assert [failure["code"] for failure in failures_of(world)] == codes
+
+
+@pytest.mark.parametrize("rules", [0, 1, 3, MAX_PROTOCOL_VERSION])
+def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules: int) -> None:
+    results = [create_world(failing("out_of_fuel", text), rules=rules).move("ada") for text in ("", PLACE)]
+    assert results[0].events == results[1].events
+    assert [list(result.failure_places.values()) for result in results] == [[], [PLACE]]
+
+
+@pytest.mark.parametrize(
+    ("options", "detail"),
+    [
+        ({}, "the world's fuel limit of 10000000: raise fuel_limit (spec.genesis.fuelLimit), or do less at once"),
+        (
+            {"fuel_limit": MAX_FUEL_LIMIT},
+            "the world's fuel limit of 10000000000: fuel_limit cannot be higher, so do less at once",
+        ),
+        ({"max_gas": 1000}, "its max_gas of 1000: do less at once, or in parts at beats"),
+        ({"rules": 3}, "its max_gas of 10000000: do less at once, or in parts at beats"),
+    ],
+)
+def test_the_failure_names_the_setting_that_would_help(options: dict[str, int], detail: str) -> None:
+    world = create_world(failing("out_of_fuel"), **options)
+    world.move("ada")
+    assert [failure["detail"] for failure in failures_of(world)] == [f"it needs more than {detail}"]
