@@ -51,6 +51,9 @@ class GatewayError(AgentWorldError):
         )
         self.code = str(document.get("code", "internal"))  # type: ignore[misc]  # set per instance
         self.status = status
+        first_height = document.get("first_height")
+        self.first_height = first_height if type(first_height) is int else None
+        """The oldest block that the gateway has, if the request needs one that it has pruned."""
         self._retryable = bool(document.get("retryable", False))
 
     @property

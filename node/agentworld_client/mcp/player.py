@@ -233,7 +233,7 @@ class Player:
         return await self.look()
 
     def _should_check(self, checked_height: int) -> bool:
-        return self._watch.height > checked_height or self.is_stirred
+        return self._watch.height > checked_height or self.is_stirred or self._unread.is_behind
 
     async def _has_news(self, *, involving_me: bool) -> bool:
         """Return whether there is an unread message or event, or the agent's views or rows have changed."""
@@ -247,7 +247,7 @@ class Player:
                 return True
             if any(event.kind == MODULE_EMITTED for event in unread.own.buffer):  # as when rules greet a new agent
                 return True
-            return self.is_stirred or unread.is_behind or bool(unread.messages or unread.personal)
+            return self.is_stirred or bool(unread.messages or unread.personal)
 
     async def read(self, table: str, begins: str = "", after: str = "") -> str:
         """Return one page of a table as text: the rows whose keys start with ``begins`` and sort after ``after``.

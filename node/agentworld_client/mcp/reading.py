@@ -10,7 +10,7 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.events import Event
 from agentworld_client.mcp.quoting import describe_event, describe_rules, quoted_in_full
-from agentworld_client.mcp.unread import MAX_REQUESTS, PAGE_CHARACTERS, PAGE_EVENTS, is_news, position_of
+from agentworld_client.mcp.unread import MAX_REQUESTS, PAGE_CHARACTERS, PAGE_EVENTS, fetch_events, is_news, position_of
 from agentworld_client.visibility import table_names
 
 PAGE_ROWS = 8
@@ -72,11 +72,14 @@ async def _read_events(me: ConnectedAgent, *, begins: str, after: str) -> str:
     last = (block + 1, 0) if match[2] is None else (block, int(match[2]))
     start, lines = max(last[0], 1), list[str]()
     for _ in range(MAX_REQUESTS):
-        page = await me.player.events(start)
+        page = await fetch_events(me, start)
+        if "loss" in page:
+            lines.append(page["loss"])
+            last = (page["next"], 0)
         for event in map(Event.from_json, page["events"]):
             if position_of(event) <= last or not is_news(event) or not event.name.startswith(begins):
                 continue
-            if len(lines) == PAGE_EVENTS or sum(map(len, lines)) >= PAGE_CHARACTERS:
+            if len(lines) >= PAGE_EVENTS or sum(map(len, lines)) >= PAGE_CHARACTERS:
                 return "\n".join([*lines, _continuation("There are more events.", f"{last[0]}.{last[1]}")])
             last = position_of(event)
             lines.append(f'"{event.height}.{event.event_id}": {describe_event(event)}')

@@ -143,6 +143,7 @@ class WorldServer(Server[Any]):
             await asyncio.shield(self._joining)
 
     async def _follow(self) -> None:
+        await self._rules_changed()  # they may have changed while the agents were registering
         following = asyncio.create_task(self._watch.follow(self._rules_changed))
         try:
             await asyncio.gather(following, self._joined())

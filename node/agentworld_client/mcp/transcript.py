@@ -92,7 +92,8 @@ class Transcript:
         key_scope = (await self._agent.client.player_world())["key_scope"]
         facts = {"agent": self._agent.id, "key_scope": key_scope, **facts}
         if self.path.stat().st_size:
-            header = _read_header(self.path, key_scope)
+            header = _read_header(self.path)
+            _check_world(self.path, header, key_scope)
             if header["agent"] != self._agent.id:
                 raise InvalidField(
                     "is the transcript of a different agent", field=str(self.path), value=header["agent"]
@@ -176,7 +177,8 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
 
     To verify several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
-    header = _read_header(path, key_scope_of(genesis_hash(await client.genesis())))
+    header = _read_header(path)
+    _check_world(path, header, key_scope_of(genesis_hash(await client.genesis())))
     read_state = read_state or await state_reader(client)
     sealed = _verify_seal(path, header, await read_state(f"object/{header['object']}"))
     if sealed is None:
@@ -208,18 +210,21 @@ async def _actions_in_block(claimed: Any, agent: str, client: WorldSource) -> li
     ]
 
 
-def _read_header(path: Path, key_scope: str) -> dict[str, Any]:
-    """Return the first line of a transcript. Raises WrongWorld unless it is from the world with this key scope."""
+def _read_header(path: Path) -> dict[str, Any]:
+    """Return the parsed first line of a transcript."""
     with path.open("rb") as file:
         header = _parse_line(file.readline(), path, 1)
     if isinstance(header.get("genesis_hash"), str):  # written by version 0.1.0
         header["key_scope"] = key_scope_of(header["genesis_hash"])
     if not all(isinstance(header.get(name), str) for name in ("agent", "key_scope", "object")):
         raise HashMismatch("is not an `agentworld mcp` transcript, or its first line is missing", field=str(path))
+    return header
+
+
+def _check_world(path: Path, header: dict[str, Any], key_scope: str) -> None:
     if header["key_scope"] != key_scope:
         remedy = "use a separate directory for each world"
         raise WrongWorld("is a transcript from a different world", field=str(path), remedy=remedy)
-    return header
 
 
 def _verify_seal(path: Path, header: dict[str, Any], seal_object: Any) -> dict[str, Any] | None:

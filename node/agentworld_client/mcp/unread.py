@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from typing import Any
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
@@ -25,7 +26,6 @@ MAX_REQUESTS = 64
 
 # The server registers the agent and clears its mailbox, and a refusal is already in the result of the tool call.
 _ROUTINE_KINDS = (AGENT_REGISTERED, MAILBOX_CLEARED, ACTION_REJECTED)
-_HISTORY_PRUNED = "history_pruned"
 
 Position = tuple[int, int]
 """The height of an event, and its number among the events of that block that the agent may see."""
@@ -39,6 +39,17 @@ def position_of(event: Event) -> Position:
 def is_news(event: Event) -> bool:
     """Return whether a model is told about an event that its agent may see."""
     return event.kind not in _ROUTINE_KINDS
+
+
+async def fetch_events(me: ConnectedAgent, start: int) -> dict[str, Any]:
+    """Return a page of an agent's events. If the gateway has pruned the blocks, the page is empty and has ``loss``."""
+    try:
+        return await me.player.events(start)
+    except GatewayError as error:
+        if error.first_height is None or error.first_height <= start:
+            raise
+        loss = f"The events of blocks {start} to {error.first_height - 1} are no longer available."
+        return {"events": [], "next": error.first_height, "height": error.first_height, "loss": loss}
 
 
 class Backlog:
@@ -113,14 +124,9 @@ class UnreadEvents:
     async def catch_up(self, take: Callable[[Event], None]) -> None:
         """Move the cursor to the latest block, and pass each event on the way to ``take``."""
         for _ in range(MAX_REQUESTS):
-            try:
-                page = await self._me.player.events(self.next_height)
-            except GatewayError as error:
-                if error.reason != _HISTORY_PRUNED:
-                    raise
-                height = (await self._me.client.player_world())["height"]
-                self.losses.append(f"The events of blocks {self.next_height} to {height} are no longer available.")
-                page = {"events": [], "next": height + 1, "height": height}
+            page = await fetch_events(self._me, self.next_height)
+            if "loss" in page:
+                self.losses.append(page["loss"])
             for event in page["events"]:
                 take(Event.from_json(event))
             self.next_height = max(self.next_height, page["next"])  # another gateway may lag behind the last one
@@ -133,12 +139,9 @@ class UnreadEvents:
         for _ in range(MAX_REQUESTS):
             if not backlog.unbuffered or len(backlog.buffer) >= PAGE_EVENTS:
                 return
-            try:
-                page = await self._me.player.events(backlog.resume_at[0])
-            except GatewayError as error:
-                if error.reason != _HISTORY_PRUNED:
-                    raise
-                self.losses.append(f"{backlog.unbuffered} unread events or messages are no longer available.")
+            page = await fetch_events(self._me, backlog.resume_at[0])
+            if "loss" in page:  # it is unknown how many of the counted events are left
+                self.losses.append(f"{page['loss']} {backlog.unbuffered} unread events or messages were skipped.")
                 backlog.unbuffered = 0
                 return
             resume_at = (page["next"], 0)

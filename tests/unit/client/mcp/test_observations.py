@@ -20,6 +20,7 @@ from agentworld_client.rule_failures import RuleFailedWarning
 from agentworld_core.errors import InvalidField, Unsupported, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_node.api.player_reads import HistoryPruned
 from tests.unit.client.mcp.test_server import checked, playing
 from tests.unit.node.running import PATIENCE, eventually
 
@@ -188,24 +189,36 @@ async def test_a_model_can_skip_to_the_latest_events(create_world):
         assert "commons.said" not in await call("look")
 
 
-@pytest.mark.parametrize("reason", ["history_pruned", "overloaded"])
-async def test_events_stay_unread_after_a_failed_look_and_pruned_ones_are_reported(create_world, monkeypatch, reason):
-    world, read_events = create_world(), MemoryGateway._visible_events
-
+async def test_events_stay_unread_after_a_failed_look(create_world, monkeypatch):
     async def failing(*_):
-        raise GatewayError({"code": "not_available", "reason": reason}, status=503)
+        raise GatewayError({"code": "not_available"}, status=503)
 
+    world = create_world()
     async with playing(world) as call:
         world.agent("bob").act("commons.say", text="remember me")
-        monkeypatch.setattr(MemoryGateway, "_visible_events", failing)
-        seen = await call("look")
-        if reason == "history_pruned":
-            assert "The events of blocks 1 to 3 are no longer available." in seen
-            return
-        assert seen.startswith("!")
-        assert (await call("commons_ask", tons=1)).startswith("Committed"), "the action itself has succeeded"
-        monkeypatch.setattr(MemoryGateway, "_visible_events", read_events)
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryGateway, "_visible_events", failing)
+            assert (await call("look")).startswith("!")
+            assert (await call("commons_ask", tons=1)).startswith("Committed"), "the action itself has succeeded"
         assert "remember me" in await call("look")
+
+
+async def test_pruned_events_are_reported_and_later_ones_are_shown(create_world, monkeypatch):
+    world, read_events = create_world(), MemoryGateway._visible_events
+
+    async def pruned(gateway, agent_id, start, wait_s):
+        if start < 4:
+            raise GatewayError(HistoryPruned(start, first_height=4).as_dict(), status=404)
+        return await read_events(gateway, agent_id, start, wait_s)
+
+    async with playing(world) as call:
+        for text in ("pruned", "kept"):
+            world.agent("bob").act("commons.say", text=text)
+        monkeypatch.setattr(MemoryGateway, "_visible_events", pruned)
+        for seen in (await call("look"), await call("read", table="events")):
+            loss, event = seen.splitlines()[-2:]
+            assert loss == "The events of blocks 1 to 3 are no longer available."
+            assert '"kept"' in event
 
 
 async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_world):
@@ -299,6 +312,37 @@ async def test_only_selected_tools_are_listed_callable_and_mentioned(create_worl
             assert "not available" in await call("act", kind=kind, payload={"to": "bob", "body": "hi"})
         assert world.height == height
     assert json.loads((tmp_path / "ada.jsonl").read_text().splitlines()[0])["tool_selection"] == selection
+
+
+async def test_new_rules_are_explained_again_and_keep_the_selection(create_world, monkeypatch):
+    describe = MemoryGateway._description
+
+    async def with_new_module(gateway):
+        description = await describe(gateway)
+        actions = {kind: {"type": "object"} for kind in ("fair.say", "fair.dance")}
+        return description | {"modules": description["modules"] | {"fair": {"about": "A fair.", "actions": actions}}}
+
+    async with playing(create_world(), tools=["look", "*_say"]) as call:
+        await call.client.list_tools()
+        await call("look")
+        monkeypatch.setattr(MemoryGateway, "_description", with_new_module)
+        lines = (await call("look")).splitlines()
+        assert "Rules of fair: A fair." in lines
+        assert lines[-1] == "The rules have changed. List the tools again."
+        assert [tool.name for tool in (await call.client.list_tools()).tools] == ["look", "commons_say", "fair_say"]
+
+
+async def test_a_long_absence_is_reported_by_look_and_does_not_end_a_wait(monkeypatch):
+    monkeypatch.setattr("agentworld.gateway.MAX_PAGE_BLOCKS", 1)
+    monkeypatch.setattr("agentworld_client.mcp.unread.MAX_REQUESTS", 2)
+    world = World()
+    async with asyncio.timeout(PATIENCE), playing(world) as call:
+        bob = world.agent("bob")
+        for x in range(6):
+            bob.act("agent.move", to=[x, 0])
+        bob.act("message.send", to="ada", body="at last")
+        assert (await call("look")).endswith("The events from block 3 on are still unread. Call look again.")
+        assert "at last" in await call("wait", seconds=45)
 
 
 @pytest.mark.parametrize("tools", [["look", "comons_*"], ["-spek"], [], ["look", "-l*"], "look"])
