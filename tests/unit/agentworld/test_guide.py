@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import re
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -46,11 +45,6 @@ def documented_output(heading):
     return code_block(heading, "text", page=EXPERIMENTS)
 
 
-def without_stock(output):
-    """Mask the fish stock. Its random growth depends on the module's bytes, which change with the interpreter."""
-    return re.sub(r"'stock': \d+", "'stock': N", output)
-
-
 def run(code):
     names = {"__name__": "guide"}
     exec(compile(code, "guide", "exec"), names)
@@ -60,7 +54,15 @@ def run(code):
 @pytest.mark.slow
 def test_first_example_prints_the_documented_output(capsys):
     run(FIRST_RUN)
-    assert without_stock(capsys.readouterr().out) == without_stock(documented_output("Run a simulation"))
+    assert capsys.readouterr().out == documented_output("Run a simulation")
+
+
+@pytest.mark.slow
+def test_collector_example_prints_the_documented_tables(capsys):
+    shutil.copy(ROOT / "examples/boltzmann/wealth.py", ".")
+    run(example("Collect tables at each step"))
+    printed = [line.rstrip() for line in capsys.readouterr().out.splitlines()]  # pandas pads some lines
+    assert printed == documented_output("Collect tables at each step").splitlines()
 
 
 def test_agents_example_prints_the_documented_output(capsys):
@@ -79,13 +81,13 @@ def test_experiment_example_returns_the_documented_results():
     season = run(example("Run a parameter sweep"))["season"]
     for seed in (0, 1):
         row = {"seed": seed, "fish": 20, **season(seed, 20)}
-        assert without_stock(str(row)) in without_stock(documented_output("Run a parameter sweep"))
+        assert str(row) in documented_output("Run a parameter sweep")
 
 
 @pytest.mark.slow
 def test_fork_example_prints_the_documented_output(capsys):
     run(example("Fork a world"))
-    assert without_stock(capsys.readouterr().out) == without_stock(documented_output("Fork a world"))
+    assert capsys.readouterr().out == documented_output("Fork a world")
 
 
 @pytest.mark.slow
