@@ -27,6 +27,19 @@ export function description({ gateway, signal, token, ca }?: Credentials & {
     signal?: AbortSignal;
 }): Promise<any>;
 /**
+ * Fetch the public facts about a world, including its id and the description of its rules. Every role may read them.
+ *
+ * With `after` and `wait`, the gateway waits up to `wait` seconds (at most 30) for a block above that height.
+ * @param {Credentials & { gateway?: string, after?: number, wait?: number, signal?: AbortSignal }} [where]
+ * @returns {Promise<PlayerWorld>}
+ */
+export function playerWorld({ gateway, after, wait, signal, token, ca }?: Credentials & {
+    gateway?: string;
+    after?: number;
+    wait?: number;
+    signal?: AbortSignal;
+}): Promise<PlayerWorld>;
+/**
  * Yield the rows of a module's table as [key, row], in key order.
  *
  * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
@@ -76,6 +89,8 @@ export function follow({ gateway, from, kind, agent, signal, patience, token, ca
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
+ *
+ * The role Player gets no `position`, because it would reveal the actions of other agents.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 /**
@@ -137,6 +152,71 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      * @returns {Promise<Receipt>}
      */
     leave(): Promise<Receipt>;
+    /**
+     * Register the agent at a position, unless it is already registered. The default is a place near the origin.
+     *
+     * Throws GatewayError, and the same errors as `act`. The `code` is "unauthorized" if the id belongs to another key.
+     * @param {[number, number]} [position]
+     * @returns {Promise<void>}
+     */
+    register(position?: [number, number]): Promise<void>;
+    /**
+     * Fetch the agent's view of the world. Throws GatewayError with the `code` "not_found" if it has never registered.
+     * @param {{ signal?: AbortSignal }} [options]
+     * @returns {Promise<View>}
+     */
+    view({ signal }?: {
+        signal?: AbortSignal;
+    }): Promise<View>;
+    /**
+     * Yield the rows of a table that the agent may see as [key, row], in key order. `view().tables` lists the tables.
+     *
+     * `prefix` selects the keys that start with it, and `after` skips the keys up to and including that one. Each page of
+     * rows comes from the latest block.
+     * @param {string} table
+     * @param {{ prefix?: string, after?: string, signal?: AbortSignal }} [options]
+     * @returns {AsyncGenerator<[string, any], void, void>}
+     */
+    rows(table: string, options?: {
+        prefix?: string;
+        after?: string;
+        signal?: AbortSignal;
+    }): AsyncGenerator<[string, any], void, void>;
+    /**
+     * Yield each event that the agent may see exactly once, starting at the height `from` or at the next block.
+     *
+     * `kind` (such as "lake.*,agent.moved") filters the events. With `follow: false`, the iteration ends at the latest
+     * block. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
+     * @param {{ from?: number, kind?: string, follow?: boolean, signal?: AbortSignal, patience?: number }} [options]
+     * @returns {AsyncGenerator<WorldEvent, void, void>}
+     */
+    events(options?: {
+        from?: number;
+        kind?: string;
+        follow?: boolean;
+        signal?: AbortSignal;
+        patience?: number;
+    }): AsyncGenerator<WorldEvent, void, void>;
+    /**
+     * Yield the messages in the agent's mailbox, and then new ones as they arrive, until the agent leaves the world.
+     *
+     * A message is deleted only after the caller has asked for the next one, so the last messages are delivered again
+     * after a crash.
+     * @param {{ signal?: AbortSignal }} [options]
+     * @returns {AsyncGenerator<Message, void, void>}
+     */
+    inbox({ signal }?: {
+        signal?: AbortSignal;
+    }): AsyncGenerator<Message, void, void>;
+    /**
+     * Fetch the receipt of one of the agent's own actions. Returns null if the gateway does not know the action.
+     * @param {string} actionId
+     * @param {{ signal?: AbortSignal }} [options]
+     * @returns {Promise<any>}
+     */
+    receipt(actionId: string, { signal }?: {
+        signal?: AbortSignal;
+    }): Promise<any>;
 }
 /**
  * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
@@ -256,12 +336,74 @@ export type Bundle = {
         [field: string]: any;
     };
 };
+/**
+ * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ */
+export type PlayerWorld = {
+    world_id: string;
+    key_scope: string;
+    is_fork: boolean;
+    rules: number;
+    height: number;
+    time_ms: number;
+    now_ms: number;
+    paused: boolean;
+    description: any;
+};
+/**
+ * An agent's view of the world after the block at `height`.
+ *
+ * `views` holds the results of the modules' views, and `states` the state of the modules without a view. `rows` holds
+ * the agent's own row of each table, and `tables` names the tables that it may read. `others` is null if a module has
+ * a view.
+ */
+export type View = {
+    agent: string;
+    height: number;
+    time_ms: number;
+    active: boolean;
+    position: [number, number] | null;
+    resources: Record<string, number>;
+    views: Record<string, any>;
+    failed_views: string[];
+    states: Record<string, any>;
+    rows: Record<string, any>;
+    tables: string[];
+    others: {
+        count: number;
+        nearest: {
+            id: string;
+            position: [number, number];
+        }[];
+    } | null;
+};
+/**
+ * An event in the block at the height `tick`. docs/reference/events.md describes the kinds.
+ */
+export type WorldEvent = {
+    event_id: number;
+    tick: number;
+    kind: string;
+    payload: any;
+    caused_by: string;
+};
+/**
+ * A message in an agent's mailbox. `sequence` is its number in the mailbox.
+ */
+export type Message = {
+    sequence: number;
+    sender: string;
+    body: any;
+    height: number;
+};
 export type SignedAction = {
     id: string;
     bytes: Uint8Array;
 };
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
+ *
+ * The role Player gets no `position`, because it would reveal the actions of other agents.
  */
 export type Receipt = {
     action_id: string;
@@ -282,7 +424,6 @@ export class AccessDenied extends GatewayError {
         code: string;
         reason?: string;
     });
-    reason: string;
     /**
      * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
      * attempt may have arrived while the token was still valid.
@@ -299,16 +440,24 @@ export class ActionNotTaken extends Error {
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none. `reason` tells some
+ * errors with the same code apart. For the reason "history_pruned", `firstHeight` is the first available block.
  */
 export class GatewayError extends Error {
-    /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
-    constructor(message: string, { code, retryable }?: {
+    /**
+     * @param {string} message
+     * @param {{ code?: string, retryable?: boolean, reason?: string, first_height?: number }} [error]
+     */
+    constructor(message: string, { code, retryable, reason, first_height: firstHeight }?: {
         code?: string;
         retryable?: boolean;
+        reason?: string;
+        first_height?: number;
     });
     code: string;
     retryable: boolean;
+    reason: string;
+    firstHeight: number | undefined;
 }
 /**
  * Format the error object of a gateway response as one line of text, as the command line does.

@@ -654,14 +654,20 @@ function describeSchema(schema) {
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none. `reason` tells some
+ * errors with the same code apart. For the reason "history_pruned", `firstHeight` is the first available block.
  */
 class GatewayError extends Error {
-  /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
-  constructor(message, { code = "", retryable = true } = {}) {
+  /**
+   * @param {string} message
+   * @param {{ code?: string, retryable?: boolean, reason?: string, first_height?: number }} [error]
+   */
+  constructor(message, { code = "", retryable = true, reason = "", first_height: firstHeight } = {}) {
     super(message);
     this.code = code;
     this.retryable = retryable;
+    this.reason = reason;
+    if (firstHeight !== undefined) this.firstHeight = firstHeight;
   }
 }
 
@@ -674,8 +680,7 @@ class GatewayError extends Error {
 class AccessDenied extends GatewayError {
   /** @param {string} message @param {{ code: string, reason?: string }} error */
   constructor(message, { code, reason = "" }) {
-    super(message, { code, retryable: false });
-    this.reason = reason;
+    super(message, { code, reason, retryable: false });
     /**
      * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
      * attempt may have arrived while the token was still valid.
@@ -815,10 +820,29 @@ function fetchWithCa(url, ca, { method, headers, body, signal }) {
 
 const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's role.
-const ROLE_REASONS = ["insufficient_role", "internal_route"];
+const ROLE_REASONS = ["insufficient_role", "internal_route", "player_role"];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/**
+ * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` milliseconds.
+ *
+ * AbortSignal.any would do the same, but Safari lacks it before 17.4.
+ */
+async function withDeadline(ms, signal, operation) {
+  signal?.throwIfAborted();
+  const attempt = new AbortController();
+  const forwardAbort = () => attempt.abort(signal.reason);
+  signal?.addEventListener("abort", forwardAbort);
+  const timer = setTimeout(() => attempt.abort(new GatewayError("the gateway is not responding")), ms);
+  try {
+    return await operation(attempt.signal);
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", forwardAbort);
+  }
+}
 
 /** Resolve a URL against that of the page. Returns "" if it is invalid. */
 function resolveUrl(address) {
@@ -915,6 +939,166 @@ async function* readServerSentEvents(body, onChunk) {
   }
 }
 
+// The player API: requests that are signed with an agent's key, and return only the data that this agent may see.
+//
+// Every role may use these routes, and the role Player may read nothing else. This module runs in browsers and in
+// Node.js. `Agent` exposes its functions as methods.
+
+
+const READ_TIMEOUT_MS = 30_000; // in addition to the time for which a request asks the gateway to wait
+const EVENT_WAIT_SECONDS = 20;
+const EVENT_RETRY_DELAY_MS = 1000;
+const ROW_PAGE_SIZE = 256;
+
+/**
+ * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ * @typedef {{
+ *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
+ *   now_ms: number, paused: boolean, description: any,
+ * }} PlayerWorld
+ */
+
+/**
+ * An agent's view of the world after the block at `height`.
+ *
+ * `views` holds the results of the modules' views, and `states` the state of the modules without a view. `rows` holds
+ * the agent's own row of each table, and `tables` names the tables that it may read. `others` is null if a module has
+ * a view.
+ * @typedef {{
+ *   agent: string, height: number, time_ms: number, active: boolean, position: [number, number] | null,
+ *   resources: Record<string, number>, views: Record<string, any>, failed_views: string[],
+ *   states: Record<string, any>, rows: Record<string, any>, tables: string[],
+ *   others: { count: number, nearest: { id: string, position: [number, number] }[] } | null,
+ * }} View
+ */
+
+/**
+ * An event in the block at the height `tick`. docs/reference/events.md describes the kinds.
+ * @typedef {{ event_id: number, tick: number, kind: string, payload: any, caused_by: string }} WorldEvent
+ */
+
+/**
+ * A message in an agent's mailbox. `sequence` is its number in the mailbox.
+ * @typedef {{ sequence: number, sender: string, body: any, height: number }} Message
+ */
+
+/** Convert the values of a query to text, and omit the ones that are undefined or empty. */
+const toQueryTexts = (query) =>
+  Object.fromEntries(
+    Object.entries(query).flatMap(([name, value]) => (value === undefined || value === "" ? [] : [[name, `${value}`]])),
+  );
+
+/** Send a GET request to a route of the player API, and return the parsed JSON. Throws GatewayError on a timeout. */
+function readPlayerRoute(gateway, route, query, { signal, ...options }) {
+  const search = `${new URLSearchParams(toQueryTexts(query))}`;
+  const address = `${gateway}v1/player/${route}${search && "?"}${search}`;
+  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline) => {
+    const response = await request(address, "application/json", { ...options, signal: deadline });
+    return fromJson(await response.text());
+  });
+}
+
+const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
+
+/** Send a request that is signed with an agent's key, and return the parsed JSON. */
+async function readSigned(agent, route, query, signal) {
+  try {
+    return await signAndRead(agent, route, query, signal);
+  } catch (error) {
+    if (error.reason !== "signature_expired") throw error;
+    const { now_ms: now } = await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal });
+    clockOffsets.set(agent.gateway, now - Date.now());
+    return signAndRead(agent, route, query, signal);
+  }
+}
+
+async function signAndRead({ gateway, credentials, world, id, key, publicKey }, route, query, signal) {
+  const time = Date.now() + (clockOffsets.get(gateway) ?? 0);
+  const fields = encode([world, id, time, `/v1/player/${route}`, toQueryTexts(query)]);
+  const bytesToSign = Uint8Array.of(...utf8.encode("agentworld/v1/player"), 0, ...fields);
+  const subtle = await requireEd25519();
+  const headers = {
+    "Agentworld-Agent": id,
+    "Agentworld-Key": hex(publicKey),
+    "Agentworld-Time": `${time}`,
+    "Agentworld-Signature": hex(new Uint8Array(await subtle.sign("Ed25519", key, bytesToSign))),
+  };
+  return readPlayerRoute(gateway, route, query, { ...credentials, headers, signal });
+}
+
+/** Return null for the error of a missing agent or action, and throw any other error. */
+function nullIfNotFound(error) {
+  if (error.code === "not_found") return null;
+  throw error;
+}
+
+/** Return the rows of a page as [key, row], in the gateway's order. */
+function sortedRows({ rows }) {
+  // JavaScript moves keys that look like integers to the front of an object, and compares text by UTF-16 code units.
+  const sortable = Object.entries(rows).map((entry) => ({ entry, bytes: hex(utf8.encode(entry[0])) }));
+  return sortable.sort((a, b) => (a.bytes < b.bytes ? -1 : 1)).map(({ entry }) => entry);
+}
+
+/** Yield the rows of a table that an agent may see, page by page. */
+async function* readVisibleRows(agent, table, { prefix, after, signal }) {
+  for (let more = true; more; ) {
+    const page = await readSigned(agent, "rows", { table, prefix, after, limit: ROW_PAGE_SIZE }, signal);
+    yield* sortedRows(page);
+    ({ more, after } = page);
+  }
+}
+
+/** Return whether the kind of an event, or the name under which a module emitted it, matches one of the patterns. */
+function isEventOf({ kind, payload }, patterns) {
+  const names = kind === "module.emitted" ? [kind, payload.kind] : [kind];
+  const matches = (pattern, name) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
+  return patterns.some((pattern) => names.some((name) => matches(pattern.trim(), name)));
+}
+
+/** Yield each event that an agent may see exactly once, and resume after a connection failure. */
+async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = 300_000 }) {
+  const patterns = (kind || "*").split(",");
+  let next = from;
+  for (let failingSince = null; ; ) {
+    let page;
+    try {
+      next ??= (await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal })).height + 1;
+      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal);
+    } catch (error) {
+      signal?.throwIfAborted();
+      failingSince ??= Date.now();
+      if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince > patience) throw error;
+      await sleep(EVENT_RETRY_DELAY_MS);
+      continue;
+    }
+    [next, failingSince] = [page.next, null];
+    yield* page.events.filter((event) => isEventOf(event, patterns));
+    if (!follow && next > page.height) return;
+  }
+}
+
+/** Yield the messages in an agent's mailbox and then new ones. Delete each after the next one has been asked for. */
+async function* readInbox(agent, signal) {
+  // The mailbox may have been cleared by another process of this agent, or the agent may have left.
+  const clearUpTo = (sequence) => agent.act("mailbox.clear", { up_to: sequence }).catch(nullIfNotFound);
+  const { height, active } = await readSigned(agent, "view", {}, signal);
+  if (!active) return;
+  let last = 0;
+  for await (const [key, { from, body, tick }] of readVisibleRows(agent, "mail", { signal })) {
+    last = Number(key);
+    yield { sequence: last, sender: from, body, height: tick };
+  }
+  if (last) await clearUpTo(last);
+  const selection = { from: height + 1, kind: "message.sent,agent.left", signal };
+  for await (const { kind, tick, payload } of readVisibleEvents(agent, selection)) {
+    if (kind === "agent.left" && payload.agent_id === agent.id) return;
+    if (kind !== "message.sent" || payload.to !== agent.id || payload.sequence <= last) continue;
+    last = payload.sequence;
+    yield { sequence: last, sender: payload.from, body: payload.body, height: tick };
+    await clearUpTo(last);
+  }
+}
+
 // The gateway client: read state, follow blocks, submit actions, and verify responses.
 //
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
@@ -969,13 +1153,34 @@ export function description({ gateway = "", signal, token, ca } = {}) {
 }
 
 /**
+ * Fetch the public facts about a world, including its id and the description of its rules. Every role may read them.
+ *
+ * With `after` and `wait`, the gateway waits up to `wait` seconds (at most 30) for a block above that height.
+ * @param {Credentials & { gateway?: string, after?: number, wait?: number, signal?: AbortSignal }} [where]
+ * @returns {Promise<PlayerWorld>}
+ */
+export async function playerWorld({ gateway = "", after, wait, signal, token, ca } = {}) {
+  const baseUrl = withTrailingSlash(gateway);
+  const world = await readPlayerRoute(baseUrl, "world", { after, wait_s: wait }, { signal, token, ca });
+  descriptionCache.set(baseUrl, Promise.resolve(world.description));
+  return world;
+}
+
+/** Fetch the description from a route that every role may use. A gateway of an earlier release lacks that route. */
+async function fetchPublicDescription(where) {
+  const world = await playerWorld(where).catch(nullIfNotFound);
+  return world ? world.description : description(where);
+}
+
+/**
  * Throw ActionNotTaken if a payload violates the schema of a module.
  *
  * The cached description may be stale, so it is fetched again before a payload is refused.
  */
 async function checkPayload({ gateway, credentials }, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
-  description({ gateway, ...credentials, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
+  const signal = AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS);
+  descriptionCache.set(gateway, fetchPublicDescription({ gateway, ...credentials, signal }).catch(() => null));
   const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
   if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
@@ -1112,6 +1317,8 @@ async function postAction({ gateway, credentials }, { bytes }, query) {
 
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
+ *
+ * The role Player gets no `position`, because it would reveal the actions of other agents.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
@@ -1185,6 +1392,80 @@ export class Agent {
    */
   async leave() {
     return this.act("agent.leave", {});
+  }
+
+  /**
+   * Register the agent at a position, unless it is already registered. The default is a place near the origin.
+   *
+   * Throws GatewayError, and the same errors as `act`. The `code` is "unauthorized" if the id belongs to another key.
+   * @param {[number, number]} [position]
+   * @returns {Promise<void>}
+   */
+  async register(position) {
+    const record = await readSigned(this, "agent", {}).catch((error) => {
+      if (error.reason === "wrong_key") throw new ActionNotTaken(error.message, error.code);
+      return nullIfNotFound(error); // a gateway of an earlier release lacks the route
+    });
+    if (record?.status === "active") return;
+    await this.act("agent.register", { position: position ?? record?.start_position ?? [0, 0] }).catch((error) => {
+      if (error.code !== "already_exists") throw error; // another process has registered the agent meanwhile
+    });
+  }
+
+  /**
+   * Fetch the agent's view of the world. Throws GatewayError with the `code` "not_found" if it has never registered.
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {Promise<View>}
+   */
+  view({ signal } = {}) {
+    return readSigned(this, "view", {}, signal);
+  }
+
+  /**
+   * Yield the rows of a table that the agent may see as [key, row], in key order. `view().tables` lists the tables.
+   *
+   * `prefix` selects the keys that start with it, and `after` skips the keys up to and including that one. Each page of
+   * rows comes from the latest block.
+   * @param {string} table
+   * @param {{ prefix?: string, after?: string, signal?: AbortSignal }} [options]
+   * @returns {AsyncGenerator<[string, any], void, void>}
+   */
+  rows(table, options = {}) {
+    return readVisibleRows(this, table, options);
+  }
+
+  /**
+   * Yield each event that the agent may see exactly once, starting at the height `from` or at the next block.
+   *
+   * `kind` (such as "lake.*,agent.moved") filters the events. With `follow: false`, the iteration ends at the latest
+   * block. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
+   * @param {{ from?: number, kind?: string, follow?: boolean, signal?: AbortSignal, patience?: number }} [options]
+   * @returns {AsyncGenerator<WorldEvent, void, void>}
+   */
+  events(options = {}) {
+    return readVisibleEvents(this, options);
+  }
+
+  /**
+   * Yield the messages in the agent's mailbox, and then new ones as they arrive, until the agent leaves the world.
+   *
+   * A message is deleted only after the caller has asked for the next one, so the last messages are delivered again
+   * after a crash.
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {AsyncGenerator<Message, void, void>}
+   */
+  inbox({ signal } = {}) {
+    return readInbox(this, signal);
+  }
+
+  /**
+   * Fetch the receipt of one of the agent's own actions. Returns null if the gateway does not know the action.
+   * @param {string} actionId
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {Promise<any>}
+   */
+  receipt(actionId, { signal } = {}) {
+    return readSigned(this, `actions/${actionId}`, {}, signal).catch(nullIfNotFound);
   }
 }
 

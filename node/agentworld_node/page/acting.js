@@ -7,7 +7,7 @@ import { Agent, hex, makeKey, readKey } from "./client.js";
 import { download, el } from "./dom.js";
 import { createPayloadInputs } from "./fields.js";
 import { fetchEntries } from "./gateway.js";
-import { credentials, get } from "./session.js";
+import { credentials, get, session } from "./session.js";
 import { view } from "./view.js";
 import { formatValue } from "./world.js";
 
@@ -22,6 +22,7 @@ const EXAMPLES = {
 // to its newest MAIL_TO_KEEP messages once it has more than MAIL_TRIM_THRESHOLD.
 const [SELF_TRIMMING_MAILBOX_VERSION, MAIL_TRIM_THRESHOLD, MAIL_TO_KEEP] = [3, 128, 64];
 const MAX_IMPORTED_AGENTS = 100; // per import of key files
+const KEY_SCOPE_DIGITS = 12; // the role Player learns only this prefix of the genesis hash
 
 /** Run one request on the IndexedDB store of agents, and return its result once the transaction has committed. */
 function withAgentStore(mode, operation) {
@@ -52,9 +53,10 @@ export class Player extends Agent {
 
   /** Create the player for a world from the agents that are stored in this browser. */
   static async load(world, genesis) {
-    const me = Object.assign(new Player({ world, id: null, ...credentials }), { genesis });
+    const me = Object.assign(new this({ world, id: null, ...credentials }), { genesis });
     const records = await withAgentStore("readonly", (agents) => agents.getAll()).catch(() => []);
-    me.storedAgents = records.map((record) => (record.genesis === genesis ? record : { ...record, used: 0, read: "" }));
+    const isFromThisWorld = (record) => record.genesis?.startsWith(genesis.slice(0, KEY_SCOPE_DIGITS));
+    me.storedAgents = records.map((record) => (isFromThisWorld(record) ? record : { ...record, used: 0, read: "" }));
     // A failure is retried later, and the header already shows that the gateway is unreachable.
     await me.refresh().catch(() => {});
     offerKeys(me.people ?? []);
@@ -68,17 +70,40 @@ export class Player extends Agent {
    * call has finished first.
    */
   async refresh() {
-    this.mustTrimMailbox = ((await fetchEntry("rules"))?.value.number ?? 0) < SELF_TRIMMING_MAILBOX_VERSION;
+    this.mustTrimMailbox = (await this.fetchProtocolVersion()) < SELF_TRIMMING_MAILBOX_VERSION;
     const refreshNumber = ++this.#refreshesStarted;
     const candidates = view.canAct ? this.storedAgents.toSorted((a, b) => b.used - a.used) : [];
-    const entries = await Promise.all(candidates.map(({ id }) => fetchEntry(`agent/${id}`)));
+    const isRegistered = await Promise.all(candidates.map((agent) => this.isRegistered(agent)));
     // This result is stale, and may be missing an agent that has joined since.
     if (refreshNumber < this.#lastRefreshFinished) return false;
     this.#lastRefreshFinished = refreshNumber;
-    const registered = candidates.filter((agent, index) => entries[index]?.value.public_key === hex(agent.publicKey));
+    const registered = candidates.filter((_, index) => isRegistered[index]);
     this.people = registered.filter((agent) => agent === registered.find(({ id }) => id === agent.id));
     if (!this.person) this.switchTo(this.people[0]);
     return true;
+  }
+
+  // The next four methods read the state of the world. The page for the role Player overrides them.
+
+  async fetchProtocolVersion() {
+    return (await fetchEntry("rules"))?.value.number ?? 0;
+  }
+
+  async isRegistered({ id, publicKey }) {
+    return (await fetchEntry(`agent/${id}`))?.value.public_key === hex(publicKey);
+  }
+
+  /** Return the agents that may belong to the imported keys, each as a key with an `id`. */
+  async findAgentsOf(importedKeys) {
+    const byKey = new Map(importedKeys.map((item) => [hex(item.publicKey), item]));
+    const { entries } = await fetchEntries("agent/", null);
+    const toAgent = ({ key, value }) => ({ ...byKey.get(value.public_key), id: key.slice("agent/".length) });
+    return entries.map(toAgent).filter(({ key }) => key);
+  }
+
+  /** Return the state entries of an agent's mailbox, oldest first. */
+  async fetchMail({ id }) {
+    return (await get(`v1/state?prefix=mail/${id}/&limit=256`)).entries;
   }
 
   get person() {
@@ -120,16 +145,12 @@ export class Player extends Agent {
    * key from the first file, its stored key, or a new key. `saveKeyFile` downloads a new key as a file.
    */
   async join(id, position, { files, saveKeyFile, look }) {
-    const importedKeys = await Promise.all([...files].map(async (file) => readKey(await file.text())));
-    const { entries } = importedKeys.length ? await fetchEntries("agent/", null) : { entries: [] };
-    const byKey = new Map(importedKeys.map((item) => [hex(item.publicKey), item]));
-    const worldAgents = entries.map(({ key, value }) => ({
-      ...byKey.get(value.public_key),
-      id: key.slice("agent/".length),
-    }));
+    const readFile = async (file) => ({ ...(await readKey(await file.text())), fileName: file.name });
+    const importedKeys = await Promise.all([...files].map(readFile));
+    const candidates = importedKeys.length ? await this.findAgentsOf(importedKeys, id) : [];
     // The agent with the requested id comes first, so that it becomes the active one.
     const rank = (agent) => (agent.id === id ? 0 : 1);
-    const matching = worldAgents.filter(({ key }) => key).sort((a, b) => rank(a) - rank(b));
+    const matching = candidates.sort((a, b) => rank(a) - rank(b));
     if (matching.length && (await this.adopt(matching.slice(0, MAX_IMPORTED_AGENTS)))) return "";
     // Reuse keys where possible. An agent that has left still owns its name under its old key, and an earlier attempt
     // that got no response may have registered `pendingKey`.
@@ -154,7 +175,7 @@ export class Player extends Agent {
 
   /** Load an agent's newest messages into `person.mail`. Delete old ones if a full mailbox would refuse new mail. */
   async readMail(person) {
-    const { entries } = await get(`v1/state?prefix=mail/${person.id}/&limit=256`);
+    const entries = await this.fetchMail(person);
     person.mail = entries.slice(-MAIL_TO_KEEP).reverse();
     if (!this.mustTrimMailbox || entries.length <= MAIL_TRIM_THRESHOLD || person.isClearing) return;
     person.isClearing = true;
@@ -327,11 +348,13 @@ const normalizeName = (name) => name.trim().toLowerCase();
  * Guess an action kind that a new player can use.
  *
  * This is the most frequent module action among the recent ones, or the only module action, or else "message.send".
+ * The role Player cannot see the actions of other agents, so it starts with the first module action.
  */
 function suggestKind(moduleKinds, recentActions) {
   const counts = moduleKinds.map((candidate) => recentActions.filter(({ kind }) => kind === candidate).length);
   const maxCount = Math.max(0, ...counts);
-  return maxCount || moduleKinds.length === 1 ? moduleKinds[counts.indexOf(maxCount)] : "message.send";
+  const hasDefault = session.isPlayer ? moduleKinds.length > 0 : moduleKinds.length === 1;
+  return maxCount || hasDefault ? moduleKinds[counts.indexOf(maxCount)] : "message.send";
 }
 
 /**

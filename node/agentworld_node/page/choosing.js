@@ -4,16 +4,19 @@ import { showAgent, showBlock, showDetails, showEventRow, showModule, showObject
 import { $, el } from "./dom.js";
 import { showLine } from "./lines.js";
 import { showActing } from "./playing.js";
+import { session } from "./session.js";
 import { draw, onDraw, view } from "./view.js";
 
 let pendingRequest = new AbortController();
 let lastRendered = {};
 
 onDraw(async (scene) => {
+  // For the role Player, this panel always shows the forms for joining and acting.
+  if (session.isPlayer && !view.selection.acting) view.selection = { acting: true };
   const hasSelection = Object.keys(view.selection).length > 0;
   const { classList } = document.body;
   classList.toggle("chosen", hasSelection);
-  classList.toggle("town", view.live.isTown());
+  classList.toggle("town", !session.isPlayer && view.live.isTown());
   // The town layout hides the details panel until the user selects something.
   if (!hasSelection && classList.contains("town")) return pendingRequest.abort();
   // Live details are not rebuilt for a new block while the user is reading them, or more often than every 1.5 s.
@@ -67,7 +70,9 @@ $("when").onclick = () => select({ block: true });
 // Numbers in tables are buttons with a `line` property, which describes their chart.
 document.addEventListener("click", ({ target: { line } }) => line && select({ line }));
 document.addEventListener("keydown", (event) => {
-  if (event.key === "Escape" && document.body.classList.contains("chosen")) close();
+  // A player's panel cannot be closed. Escape only leaves the form for adding an agent.
+  const canClose = session.isPlayer ? view.selection.joining : document.body.classList.contains("chosen");
+  if (event.key === "Escape" && canClose) close();
 });
 
 $("act").onclick = () => select({ acting: true });

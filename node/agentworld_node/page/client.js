@@ -5,6 +5,14 @@
 
 import { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 import { findSchemaViolation } from "./payloads.js";
+import {
+  nullIfNotFound,
+  readInbox,
+  readPlayerRoute,
+  readSigned,
+  readVisibleEvents,
+  readVisibleRows,
+} from "./player.js";
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
 import { readServerSentEvents, request, sleep } from "./transport.js";
 import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./wire.js";
@@ -57,13 +65,34 @@ export function description({ gateway = "", signal, token, ca } = {}) {
 }
 
 /**
+ * Fetch the public facts about a world, including its id and the description of its rules. Every role may read them.
+ *
+ * With `after` and `wait`, the gateway waits up to `wait` seconds (at most 30) for a block above that height.
+ * @param {Credentials & { gateway?: string, after?: number, wait?: number, signal?: AbortSignal }} [where]
+ * @returns {Promise<import("./player.js").PlayerWorld>}
+ */
+export async function playerWorld({ gateway = "", after, wait, signal, token, ca } = {}) {
+  const baseUrl = withTrailingSlash(gateway);
+  const world = await readPlayerRoute(baseUrl, "world", { after, wait_s: wait }, { signal, token, ca });
+  descriptionCache.set(baseUrl, Promise.resolve(world.description));
+  return world;
+}
+
+/** Fetch the description from a route that every role may use. A gateway of an earlier release lacks that route. */
+async function fetchPublicDescription(where) {
+  const world = await playerWorld(where).catch(nullIfNotFound);
+  return world ? world.description : description(where);
+}
+
+/**
  * Throw ActionNotTaken if a payload violates the schema of a module.
  *
  * The cached description may be stale, so it is fetched again before a payload is refused.
  */
 async function checkPayload({ gateway, credentials }, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
-  description({ gateway, ...credentials, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
+  const signal = AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS);
+  descriptionCache.set(gateway, fetchPublicDescription({ gateway, ...credentials, signal }).catch(() => null));
   const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
   if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
@@ -200,6 +229,8 @@ async function postAction({ gateway, credentials }, { bytes }, query) {
 
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
+ *
+ * The role Player gets no `position`, because it would reveal the actions of other agents.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
@@ -273,6 +304,80 @@ export class Agent {
    */
   async leave() {
     return this.act("agent.leave", {});
+  }
+
+  /**
+   * Register the agent at a position, unless it is already registered. The default is a place near the origin.
+   *
+   * Throws GatewayError, and the same errors as `act`. The `code` is "unauthorized" if the id belongs to another key.
+   * @param {[number, number]} [position]
+   * @returns {Promise<void>}
+   */
+  async register(position) {
+    const record = await readSigned(this, "agent", {}).catch((error) => {
+      if (error.reason === "wrong_key") throw new ActionNotTaken(error.message, error.code);
+      return nullIfNotFound(error); // a gateway of an earlier release lacks the route
+    });
+    if (record?.status === "active") return;
+    await this.act("agent.register", { position: position ?? record?.start_position ?? [0, 0] }).catch((error) => {
+      if (error.code !== "already_exists") throw error; // another process has registered the agent meanwhile
+    });
+  }
+
+  /**
+   * Fetch the agent's view of the world. Throws GatewayError with the `code` "not_found" if it has never registered.
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {Promise<import("./player.js").View>}
+   */
+  view({ signal } = {}) {
+    return readSigned(this, "view", {}, signal);
+  }
+
+  /**
+   * Yield the rows of a table that the agent may see as [key, row], in key order. `view().tables` lists the tables.
+   *
+   * `prefix` selects the keys that start with it, and `after` skips the keys up to and including that one. Each page of
+   * rows comes from the latest block.
+   * @param {string} table
+   * @param {{ prefix?: string, after?: string, signal?: AbortSignal }} [options]
+   * @returns {AsyncGenerator<[string, any], void, void>}
+   */
+  rows(table, options = {}) {
+    return readVisibleRows(this, table, options);
+  }
+
+  /**
+   * Yield each event that the agent may see exactly once, starting at the height `from` or at the next block.
+   *
+   * `kind` (such as "lake.*,agent.moved") filters the events. With `follow: false`, the iteration ends at the latest
+   * block. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
+   * @param {{ from?: number, kind?: string, follow?: boolean, signal?: AbortSignal, patience?: number }} [options]
+   * @returns {AsyncGenerator<import("./player.js").WorldEvent, void, void>}
+   */
+  events(options = {}) {
+    return readVisibleEvents(this, options);
+  }
+
+  /**
+   * Yield the messages in the agent's mailbox, and then new ones as they arrive, until the agent leaves the world.
+   *
+   * A message is deleted only after the caller has asked for the next one, so the last messages are delivered again
+   * after a crash.
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {AsyncGenerator<import("./player.js").Message, void, void>}
+   */
+  inbox({ signal } = {}) {
+    return readInbox(this, signal);
+  }
+
+  /**
+   * Fetch the receipt of one of the agent's own actions. Returns null if the gateway does not know the action.
+   * @param {string} actionId
+   * @param {{ signal?: AbortSignal }} [options]
+   * @returns {Promise<any>}
+   */
+  receipt(actionId, { signal } = {}) {
+    return readSigned(this, `actions/${actionId}`, {}, signal).catch(nullIfNotFound);
   }
 }
 

@@ -8,6 +8,7 @@ import { description } from "./client.js";
 import { trustGenesis } from "./details.js";
 import { $, formatTime } from "./dom.js";
 import { fetchScene, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
+import { followAsPlayer } from "./playermode.js";
 import { credentials, get, session, sessionEvents } from "./session.js";
 import { loadHistory, openUrlFragment } from "./time.js";
 import { draw, notify, scheduleDraw, view } from "./view.js";
@@ -28,6 +29,12 @@ export async function connect() {
     attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
   stream.abort();
   try {
+    const world = await get("v1/player/world"); // every role may use this route, and the response names the role
+    if (attempt !== currentAttempt) return;
+    if (session.isPlayer) {
+      stream = new AbortController();
+      return await followAsPlayer(world, stream.signal, connect);
+    }
     const status = await get("v1/status");
     const couldAct = view.canAct;
     view.canAct = canActOn(status);
@@ -66,6 +73,7 @@ export async function connect() {
     stream = new AbortController();
     followBlocks(view.live.height + 1, onBlock, notify, stream.signal).finally(scheduleReconnect);
   } catch (error) {
+    if (attempt !== currentAttempt) return;
     showDisconnected(error);
     scheduleReconnect();
   }
@@ -81,7 +89,7 @@ function onBlock(block) {
 
 /** Poll the node's status and update the health indicator. Also refresh stale row counts and the histogram. */
 async function showHealth() {
-  if (document.hidden) return;
+  if (document.hidden || session.isPlayer !== false) return;
   try {
     const [status, consensus] = await Promise.all([get("v1/status"), get("v1/consensus")]);
     if (view.live && view.canAct !== canActOn(status)) connect(); // the user's role has been changed

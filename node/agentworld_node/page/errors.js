@@ -3,14 +3,20 @@
 /**
  * The gateway returned an error, or could not be reached.
  *
- * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none.
+ * `code` is an error code from docs/reference/wire-messages.md, or "" if the response had none. `reason` tells some
+ * errors with the same code apart. For the reason "history_pruned", `firstHeight` is the first available block.
  */
 export class GatewayError extends Error {
-  /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
-  constructor(message, { code = "", retryable = true } = {}) {
+  /**
+   * @param {string} message
+   * @param {{ code?: string, retryable?: boolean, reason?: string, first_height?: number }} [error]
+   */
+  constructor(message, { code = "", retryable = true, reason = "", first_height: firstHeight } = {}) {
     super(message);
     this.code = code;
     this.retryable = retryable;
+    this.reason = reason;
+    if (firstHeight !== undefined) this.firstHeight = firstHeight;
   }
 }
 
@@ -23,8 +29,7 @@ export class GatewayError extends Error {
 export class AccessDenied extends GatewayError {
   /** @param {string} message @param {{ code: string, reason?: string }} error */
   constructor(message, { code, reason = "" }) {
-    super(message, { code, retryable: false });
-    this.reason = reason;
+    super(message, { code, reason, retryable: false });
     /**
      * The action that was being submitted, if any. Submit it again instead of signing a new one, because an earlier
      * attempt may have arrived while the token was still valid.

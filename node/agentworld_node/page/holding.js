@@ -4,7 +4,7 @@
 
 import { inWords } from "./client.js";
 import { $, el } from "./dom.js";
-import { get, session } from "./session.js";
+import { get, session, sessionEvents } from "./session.js";
 import { notify } from "./view.js";
 
 const POLL_INTERVAL_MS = 1000;
@@ -77,4 +77,10 @@ async function poll() {
   setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-poll();
+// The role Player may not read the state of the time control, so wait until the role is known.
+function startPolling() {
+  if (session.isPlayer === false) poll();
+  else sessionEvents.addEventListener("change", startPolling, { once: true });
+}
+
+startPolling();

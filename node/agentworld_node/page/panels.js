@@ -3,6 +3,7 @@
 import { diffScenes, diffTableRows } from "./changes.js";
 import { $, el, formatTime, formatTimestamp, setCurrent, syncChildren } from "./dom.js";
 import { showOutcome } from "./outcome.js";
+import { eventMarks, stateMarks, tableMarks } from "./privacy.js";
 import { stateTables, tableHeading } from "./tables.js";
 import { scheduleDraw } from "./view.js";
 import {
@@ -25,7 +26,7 @@ const PLACEHOLDER_ROW = {};
 const canHover = matchMedia("(hover: hover)");
 
 /**
- * Show the newest event rows that match the filters.
+ * Show the newest event rows that match the filters. `select` opens a row's details, and is null if there are none.
  *
  * The live list is frozen while it is hovered or focused, so that rows do not move away under the user.
  */
@@ -50,8 +51,9 @@ export function showEvents(scene, selection, select, isLive) {
     performance.now() - list.renderedAt < LARGE_WORLD_REFRESH_MS;
   if (isThrottled && isFresh && list.firstChild.key !== (rows[0] ?? PLACEHOLDER_ROW)) return scheduleDraw();
   const readingSelector = canHover.matches ? ":hover, :focus-within" : ":focus-within";
-  const isFrozen =
-    isLive && list.renderKey === renderKey && list.firstChild.key !== PLACEHOLDER_ROW && list.matches(readingSelector);
+  // Rows that cannot be clicked need not stay in place, and a player must not miss an event.
+  const isBeingRead = select && list.matches(readingSelector);
+  const isFrozen = isLive && list.renderKey === renderKey && list.firstChild.key !== PLACEHOLDER_ROW && isBeingRead;
   const newRowCount = isFrozen ? rows.indexOf(list.firstChild.key) : 0;
   let subtitle = "";
   if (newRowCount < 0) subtitle = "many new"; // the top row is not among the newest rows any more
@@ -64,11 +66,17 @@ export function showEvents(scene, selection, select, isLive) {
   else if (!rows.length) items = [PLACEHOLDER_ROW];
   syncChildren(list, items, (row) => row, (row) => {
     if (row === PLACEHOLDER_ROW) return el("li", { className: "message" }, "No matching events in the loaded blocks.");
-    const [summary, ...consequences] = describeRow(row);
-    const line = el("span", {}, summary, ...consequences.map((phrase) => el("em", {}, ` → ${phrase}`)));
+    const phrases = describeRow(row);
+    const withMarks = (phrase, index) => {
+      const event = row.events[index - (phrases.length - row.events.length)]; // the first phrase may be the action
+      return [...(event ? eventMarks(event) : []), phrase];
+    };
+    const [summary, ...consequences] = phrases.map(withMarks);
+    const line = el("span", {}, ...summary, ...consequences.map((parts) => el("em", {}, " → ", ...parts)));
     if (row.refused) line.className = "bad";
-    const origin = [el("i", {}, formatNumber(row.height)), el("i", {}, formatTime(row.time)), el("b", {}, row.actor)];
-    return el("li", {}, el("button", { onclick: () => select(row) }, ...origin, line));
+    const time = row.time === null ? [] : [el("i", {}, formatTime(row.time))];
+    const cells = [el("i", {}, formatNumber(row.height)), ...time, el("b", {}, row.actor), line];
+    return el("li", {}, select ? el("button", { onclick: () => select(row) }, ...cells) : el("p", {}, ...cells));
   }, (item, row) => row !== PLACEHOLDER_ROW && setCurrent(item.firstChild, row === selection.row));
 }
 
@@ -129,7 +137,7 @@ export function showModules(scene, select) {
   syncChildren($("modules"), ids, (id) => id, create, (box, id) => {
     const [title, chart, state] = box.children;
     const seriesSelect = title.lastChild;
-    seriesSelect.previousSibling.textContent = scene.versions.get(id) ?? "";
+    seriesSelect.previousSibling.replaceChildren(scene.versions.get(id) ?? "", ...stateMarks(id));
     const lines = scene.series.get(id) ?? new Map();
     if (seriesSelect.length !== lines.size) {
       const names = [...lines.keys()];
@@ -154,7 +162,8 @@ export function showModules(scene, select) {
     const parts = encodedState
       ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select(id))
       : [];
-    parts.push(...Object.entries(rowCounts ?? {}).map(([name, count]) => tableHeading(name, count)));
+    for (const [name, count] of Object.entries(rowCounts ?? {}))
+      parts.push(tableHeading(name, count, tableMarks(id, name)));
     state.replaceChildren(
       ...(parts.length ? parts : [el("p", { className: "soft", textContent: "No state yet" })]),
     );

@@ -1,9 +1,11 @@
 // The user's participation in the world: joining, walking, acting and reading messages.
 
 import { confirmAction, createActionForm, createJoinForms } from "./acting.js";
+import { operatorViewSection } from "./agentview.js";
 import { ActionNotTaken } from "./client.js";
 import { showDetails } from "./details.js";
 import { $, el, syncChildren } from "./dom.js";
+import { session } from "./session.js";
 import { notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatValue } from "./world.js";
 
@@ -26,7 +28,10 @@ export function showActing(select) {
   reopen = (options) => select({ acting: true, ...options });
   if (!me.id || selection.joining) {
     const onJoined = (notice) => (notify(notice, "me"), reopen());
-    return showDetails("Join this world", ...createJoinForms(me, map.center.map(Math.round), onJoined));
+    const forms = createJoinForms(me, map.center.map(Math.round), onJoined);
+    // A player's panel has no Close button.
+    const cancelButton = el("button", { id: "cancel-join", onclick: () => reopen() }, "Cancel");
+    return showDetails("Join this world", ...(session.isPlayer && me.id ? [cancelButton] : []), ...forms);
   }
   const recentActions = live.eventRows
     .flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"))
@@ -37,9 +42,11 @@ export function showActing(select) {
   const leaveButton = el("button", { id: "leave", onclick: leave, hidden: !canLeave }, "Leave");
   personSelect.onchange = () => reopen(me.switchTo(me.people.find(({ id }) => id === personSelect.value)));
   const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
-  const hint = el("p", { className: "soft" }, "To move, click or tap the map, or focus it and use the arrow keys.");
+  const hintText = "To move, click or tap the map, or focus it and use the arrow keys.";
+  const hint = el("p", { id: "move-hint", className: "soft" }, hintText);
   const focused = document.activeElement;
-  showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions), hint);
+  const form = createActionForm(me, description, recipient, recentActions);
+  showDetails(me.id, people, mailList, form, hint, ...(session.isPlayer ? [] : [operatorViewSection()]));
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }
@@ -51,7 +58,7 @@ async function leave() {
 }
 
 /** Check which of the user's agents are in the world, and notify the user if the active one has left. */
-async function refreshPeople() {
+export async function refreshPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
   if (!(await me.refresh())) return;
@@ -71,7 +78,7 @@ function renderMessage({ value: { from, body } }) {
   return el("li", {}, text, el("button", { className: "plain mark", onclick: reply }, "Reply"));
 }
 
-async function readMail(person) {
+export async function readMail(person) {
   if (!person) return;
   await view.me.readMail(person).then(scheduleDraw, (error) => {
     // Other errors are ignored, because the header already reports an unreachable gateway.
@@ -118,7 +125,9 @@ let pollIndex = 0;
 setInterval(() => {
   const { me, live } = view;
   if (!live) return;
+  // A player's scene lacks most agents, so a missing one has not necessarily left.
+  const mayHaveLeft = ({ id }) => !session.isPlayer && !live.agents.has(id);
   // A failure is retried by the next poll.
-  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) refreshPeople().catch(() => {});
+  if (!me.people || me.people.some(mayHaveLeft)) refreshPeople().catch(() => {});
   new Set([me.person, me.people?.[pollIndex++ % me.people.length]]).forEach(readMail);
 }, MAIL_INTERVAL_MS);

@@ -3,6 +3,7 @@
 import { $, el, setCurrent, syncChildren } from "./dom.js";
 import { renderBadge } from "./looks.js";
 import { NEIGHBOR_DISTANCE, recentCensus, sortedIndexes } from "./people.js";
+import { isPrivateTable } from "./privacy.js";
 import { scheduleDraw } from "./view.js";
 import { formatNumber, formatValue, isNumber } from "./world.js";
 
@@ -24,14 +25,15 @@ function updateVisibleRows() {
 scrollBox.onscroll = updateVisibleRows;
 new ResizeObserver(updateVisibleRows).observe(scrollBox);
 
-/** Render cells, each {id, text, click, title, isNumber, sorted}, as buttons. Reusing the buttons keeps the focus. */
+/** Render cells, each {id, text, click, title, isNumber, isPrivate, sorted}, as buttons. Reuse keeps the focus. */
 function renderCells(row, cells, role = "cell") {
   const create = () => el("div", { role }, el("button", { className: "plain" }));
-  const update = (cell, { text, click, title = text, isNumber = false, sorted = null }) => {
+  const update = (cell, { text, click, title = text, isNumber = false, isPrivate = false, sorted = null }) => {
     const button = cell.lastChild;
     if (button.textContent !== text) button.textContent = text;
     Object.assign(button, { title, onclick: click, hidden: !text });
     cell.classList.toggle("number", isNumber);
+    cell.classList.toggle("private-column", isPrivate);
     cell.ariaSort = sorted;
   };
   syncChildren(row, cells, ({ id }) => id, create, update);
@@ -66,7 +68,7 @@ export function showPeople(scene, selection, select) {
   document.querySelector("nav [data-tab=agents]").textContent = title;
   $("agents-title").replaceChildren(`${title} `, el("span", { textContent: count }));
 
-  renderCells($("columns"), [{ id: "name", name: "name" }, ...columns].map(({ id, name, stats }) => {
+  renderCells($("columns"), [{ id: "name", name: "name" }, ...columns].map(({ id, name, stats, prefix = "" }) => {
     const click = () => {
       order = { by: id, isDescending: order.by === id ? !order.isDescending : Boolean(stats) };
       scrollBox.scrollTop = 0;
@@ -75,7 +77,9 @@ export function showPeople(scene, selection, select) {
     const title = `Sort by ${id === "near" ? `the number of agents within distance ${NEIGHBOR_DISTANCE}` : id}`;
     const direction = order.isDescending ? "descending" : "ascending";
     const sorted = order.by === id ? direction : null;
-    return { id, text: name, title, click, sorted, isNumber: Boolean(stats) };
+    const [kind, module, table] = prefix.split("/");
+    const isPrivate = kind === "row" && isPrivateTable(module, table);
+    return { id, text: name, title, click, sorted, isNumber: Boolean(stats), isPrivate };
   }), "columnheader");
 
   const numberCell = ({ id, name, prefix }, value, subject) => {

@@ -20,6 +20,7 @@ export const session = {
   acceptsTokens: false, // whether the world has access control
   isGuest: false, // whether the page was opened with a link from `agentworld share`
   isReadOnly: false, // whether the token, the share link or the anonymous role only allows reading
+  isPlayer: null, // whether the role is Player, which may read only through the player API; null until it is known
 };
 
 /** Emits "change" when `session` has changed, and "signin" when the page must reconnect with another token. */
@@ -50,15 +51,11 @@ function storeToken(token) {
 /** The options that make the client library use the token of this tab. */
 export const credentials = { token: currentToken };
 
-/** Send a request with the token and return the successful response. Lock the session if the token is rejected. */
-export async function send(path, accept, signal) {
+/** Run a request that uses `credentials`, and return its result. Lock the session if the token is rejected. */
+export async function inSession(sendRequest) {
   if (session.denial) throw session.denial;
   try {
-    const token = currentToken();
-    const response = await request(path, accept, { ...credentials, signal });
-    // If the user has signed in meanwhile, the headers describe the previous token.
-    if (token === currentToken()) readRole(response.headers);
-    return response;
+    return await sendRequest();
   } catch (error) {
     if (error instanceof AccessDenied && SIGN_IN_REASONS.includes(error.reason) && !session.denial) {
       session.denial = error;
@@ -69,14 +66,30 @@ export async function send(path, accept, signal) {
   }
 }
 
+/** Send a request with the token and return the successful response. */
+export async function send(path, accept, signal) {
+  const token = currentToken();
+  const response = await inSession(() => request(path, accept, { ...credentials, signal }));
+  // If the user has signed in meanwhile, the headers describe the previous token.
+  if (token === currentToken()) await readRole(response.headers);
+  return response;
+}
+
 /** Send a GET request with the token, and return the parsed JSON. */
 export const get = async (path, signal) => fromJson(await (await send(path, "application/json", signal)).text());
 
 /** Update `session` from the headers of a successful response. */
-function readRole(headers) {
+async function readRole(headers) {
   const permission = headers.get(PERMISSION_HEADER);
+  const isPlayer = permission === "player";
+  if (session.isPlayer !== null && session.isPlayer !== isPlayer) {
+    // Players and operators get different pages, and no data of the previous role may stay on the screen.
+    location.reload();
+    await new Promise(() => {}); // the caller must not continue with requests for the previous role
+  }
   const acceptsTokens = permission !== null && headers.has("WWW-Authenticate");
-  const role = { acceptsTokens, isGuest: permission !== null && !acceptsTokens, isReadOnly: permission === "look" };
+  const isGuest = permission !== null && !acceptsTokens;
+  const role = { acceptsTokens, isGuest, isPlayer, isReadOnly: permission === "look" };
   if (Object.keys(role).every((key) => session[key] === role[key])) return;
   Object.assign(session, role);
   emit("change");
@@ -85,7 +98,7 @@ function readRole(headers) {
 /** Return whether a client with this token, or with "" for none, may act. Throws if it may not even read. */
 export async function checkToken(token) {
   const signal = AbortSignal.timeout(SIGN_IN_TIMEOUT_MS);
-  const response = await request("v1/status", "application/json", { token, signal });
+  const response = await request("v1/player/world", "application/json", { token, signal });
   await response.text();
   return response.headers.get(PERMISSION_HEADER) !== "look";
 }

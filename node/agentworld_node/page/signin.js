@@ -35,7 +35,8 @@ async function submitToken(token) {
   const wantsToAct = !session.denial;
   try {
     const mayAct = await signIn(token);
-    notify(wantsToAct && !mayAct ? "This token has the role Read. Acting needs the role Submit." : "", "role");
+    const roleNotice = "This token has the role Read. Acting needs the role Submit or Player.";
+    notify(wantsToAct && !mayAct ? roleNotice : "", "role");
   } catch (error) {
     showError(error.name === "TimeoutError" ? "the gateway is not responding" : error.message);
     $("token").select();
@@ -44,11 +45,16 @@ async function submitToken(token) {
 }
 
 function render() {
-  const { acceptsTokens, denial, isReadOnly } = session;
+  const { acceptsTokens, denial, isPlayer, isReadOnly } = session;
   document.body.classList.toggle("locked", Boolean(denial));
-  $("read-only").hidden = $("sign-in").hidden = !(acceptsTokens && isReadOnly);
+  document.body.classList.toggle("player", Boolean(isPlayer));
+  $("read-only").hidden = !(acceptsTokens && isReadOnly);
+  $("player-role").hidden = !isPlayer;
+  $("sign-in").hidden = !(acceptsTokens && (isReadOnly || (isPlayer && !currentToken())));
+  $("sign-in").textContent = isPlayer ? "Sign in" : "Sign in to act";
+  $("sign-in").classList.toggle("main", !isPlayer);
   $("sign-out").hidden = !(acceptsTokens && currentToken());
-  $("access").hidden = $("sign-in").hidden && $("sign-out").hidden;
+  $("access").hidden = $("sign-in").hidden && $("sign-out").hidden && !isPlayer;
   if (denial && denial !== promptedDenial) promptAfterDenial(denial);
   promptedDenial = denial;
 }
@@ -59,7 +65,12 @@ $("sign-in-form").onsubmit = (event) => {
 };
 $("sign-in-anonymous").onclick = () => submitToken("");
 $("sign-in-cancel").onclick = () => dialog.close();
-$("sign-in").onclick = () => openPrompt("To join and act in this world, enter an access token with the role Submit.");
+$("sign-in").onclick = () =>
+  openPrompt(
+    session.isPlayer
+      ? "To see the whole world, enter an access token with the role Read or Submit."
+      : "To join and act in this world, enter an access token with the role Submit or Player.",
+  );
 $("sign-out").onclick = signOut;
 $("sign-in-unencrypted").hidden = isSecureContext;
 dialog.onclose = () => {

@@ -8,11 +8,11 @@ const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
 /**
  * Render a value as a list of elements: one table for all inline fields, and one for each nested collection.
  *
- * `key` is the value's state key, which lets a click on a number open its chart. A collection with more than `maxRows`
- * rows is truncated, and gets a button that calls `onShowAll`.
+ * `key` is the value's state key or null. With a key, a click on a number opens its chart. A collection with more than
+ * `maxRows` rows is truncated, and gets a button that calls `onShowAll`.
  */
 export function stateTables(state, maxRows, key, onShowAll) {
-  const line = (...path) => ({ key, path });
+  const line = (...path) => key && { key, path };
   if (isInlineValue(state)) return [el("p", {}, cellContent(state, line()))];
   const title = (name) => (Array.isArray(state) ? `Item ${Number(name) + 1}` : name);
   const parts = Object.entries(state);
@@ -32,9 +32,9 @@ export function stateTables(state, maxRows, key, onShowAll) {
   return [...(inlineRows.length ? [keyValueTable(inlineRows)] : []), ...lists];
 }
 
-/** Create the heading of a table, with its number of rows. */
-export const tableHeading = (name, count) =>
-  el("h4", {}, name, el("span", { textContent: ` ${formatNumber(count)} ${count === 1 ? "row" : "rows"}` }));
+/** Create the heading of a table, with its number of rows and any `marks`. */
+export const tableHeading = (name, count, marks = []) =>
+  el("h4", {}, name, el("span", {}, ` ${formatNumber(count)} ${count === 1 ? "row" : "rows"}`), ...marks);
 
 /** Return the content of a cell. A number with a `line` becomes a button that opens this chart. */
 function cellContent(value, line) {
@@ -49,7 +49,7 @@ function cellContent(value, line) {
  *
  * `select` is called with a name that the user clicks. `line(name, column)` describes the chart of a number.
  */
-export function rowTable(entries, { isNamed = true, select, line } = {}) {
+export function rowTable(entries, { isNamed = true, select, line = () => null } = {}) {
   const link = (name) => el("button", { className: "plain", textContent: name, onclick: () => select(name) });
   const renderName = select ? link : (name) => name;
   const rows = entries.map(

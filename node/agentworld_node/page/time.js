@@ -2,6 +2,7 @@
 
 import { $, el, formatTimestamp } from "./dom.js";
 import { backfillHistory, fetchBlocks, fetchScene, HISTORY_BLOCKS, refreshRowCounts } from "./gateway.js";
+import { session } from "./session.js";
 import { currentScene, draw, notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatNumber } from "./world.js";
 
@@ -162,7 +163,7 @@ $("play").onclick = togglePlayback;
 /** Display the block (#300) or the comparison (#45-300) in the URL fragment. */
 export async function openUrlFragment() {
   const [, first, last] = location.hash.match(/^#(\d+)(?:-(\d+))?$/) ?? [];
-  if (!view.live || !first) return;
+  if (!view.live || !first || session.isPlayer) return;
   if (!last) return goToHeight(Number(first));
   stopPlayback();
   const [from, to] = [first, last].map((height) => Math.min(height, view.live.height));

@@ -6,10 +6,29 @@ import { fromJson } from "./wire.js";
 
 const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's role.
-const ROLE_REASONS = ["insufficient_role", "internal_route"];
+const ROLE_REASONS = ["insufficient_role", "internal_route", "player_role"];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/**
+ * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` milliseconds.
+ *
+ * AbortSignal.any would do the same, but Safari lacks it before 17.4.
+ */
+export async function withDeadline(ms, signal, operation) {
+  signal?.throwIfAborted();
+  const attempt = new AbortController();
+  const forwardAbort = () => attempt.abort(signal.reason);
+  signal?.addEventListener("abort", forwardAbort);
+  const timer = setTimeout(() => attempt.abort(new GatewayError("the gateway is not responding")), ms);
+  try {
+    return await operation(attempt.signal);
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", forwardAbort);
+  }
+}
 
 /** Resolve a URL against that of the page. Returns "" if it is invalid. */
 function resolveUrl(address) {

@@ -1,0 +1,162 @@
+// The player API: requests that are signed with an agent's key, and return only the data that this agent may see.
+//
+// Every role may use these routes, and the role Player may read nothing else. This module runs in browsers and in
+// Node.js. `Agent` exposes its functions as methods.
+
+import { GatewayError } from "./errors.js";
+import { request, sleep, withDeadline } from "./transport.js";
+import { encode, fromJson, hex, requireEd25519, utf8 } from "./wire.js";
+
+const READ_TIMEOUT_MS = 30_000; // in addition to the time for which a request asks the gateway to wait
+const EVENT_WAIT_SECONDS = 20;
+const EVENT_RETRY_DELAY_MS = 1000;
+const ROW_PAGE_SIZE = 256;
+
+/**
+ * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ * @typedef {{
+ *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
+ *   now_ms: number, paused: boolean, description: any,
+ * }} PlayerWorld
+ */
+
+/**
+ * An agent's view of the world after the block at `height`.
+ *
+ * `views` holds the results of the modules' views, and `states` the state of the modules without a view. `rows` holds
+ * the agent's own row of each table, and `tables` names the tables that it may read. `others` is null if a module has
+ * a view.
+ * @typedef {{
+ *   agent: string, height: number, time_ms: number, active: boolean, position: [number, number] | null,
+ *   resources: Record<string, number>, views: Record<string, any>, failed_views: string[],
+ *   states: Record<string, any>, rows: Record<string, any>, tables: string[],
+ *   others: { count: number, nearest: { id: string, position: [number, number] }[] } | null,
+ * }} View
+ */
+
+/**
+ * An event in the block at the height `tick`. docs/reference/events.md describes the kinds.
+ * @typedef {{ event_id: number, tick: number, kind: string, payload: any, caused_by: string }} WorldEvent
+ */
+
+/**
+ * A message in an agent's mailbox. `sequence` is its number in the mailbox.
+ * @typedef {{ sequence: number, sender: string, body: any, height: number }} Message
+ */
+
+/** Convert the values of a query to text, and omit the ones that are undefined or empty. */
+const toQueryTexts = (query) =>
+  Object.fromEntries(
+    Object.entries(query).flatMap(([name, value]) => (value === undefined || value === "" ? [] : [[name, `${value}`]])),
+  );
+
+/** Send a GET request to a route of the player API, and return the parsed JSON. Throws GatewayError on a timeout. */
+export function readPlayerRoute(gateway, route, query, { signal, ...options }) {
+  const search = `${new URLSearchParams(toQueryTexts(query))}`;
+  const address = `${gateway}v1/player/${route}${search && "?"}${search}`;
+  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline) => {
+    const response = await request(address, "application/json", { ...options, signal: deadline });
+    return fromJson(await response.text());
+  });
+}
+
+const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
+
+/** Send a request that is signed with an agent's key, and return the parsed JSON. */
+export async function readSigned(agent, route, query, signal) {
+  try {
+    return await signAndRead(agent, route, query, signal);
+  } catch (error) {
+    if (error.reason !== "signature_expired") throw error;
+    const { now_ms: now } = await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal });
+    clockOffsets.set(agent.gateway, now - Date.now());
+    return signAndRead(agent, route, query, signal);
+  }
+}
+
+async function signAndRead({ gateway, credentials, world, id, key, publicKey }, route, query, signal) {
+  const time = Date.now() + (clockOffsets.get(gateway) ?? 0);
+  const fields = encode([world, id, time, `/v1/player/${route}`, toQueryTexts(query)]);
+  const bytesToSign = Uint8Array.of(...utf8.encode("agentworld/v1/player"), 0, ...fields);
+  const subtle = await requireEd25519();
+  const headers = {
+    "Agentworld-Agent": id,
+    "Agentworld-Key": hex(publicKey),
+    "Agentworld-Time": `${time}`,
+    "Agentworld-Signature": hex(new Uint8Array(await subtle.sign("Ed25519", key, bytesToSign))),
+  };
+  return readPlayerRoute(gateway, route, query, { ...credentials, headers, signal });
+}
+
+/** Return null for the error of a missing agent or action, and throw any other error. */
+export function nullIfNotFound(error) {
+  if (error.code === "not_found") return null;
+  throw error;
+}
+
+/** Return the rows of a page as [key, row], in the gateway's order. */
+export function sortedRows({ rows }) {
+  // JavaScript moves keys that look like integers to the front of an object, and compares text by UTF-16 code units.
+  const sortable = Object.entries(rows).map((entry) => ({ entry, bytes: hex(utf8.encode(entry[0])) }));
+  return sortable.sort((a, b) => (a.bytes < b.bytes ? -1 : 1)).map(({ entry }) => entry);
+}
+
+/** Yield the rows of a table that an agent may see, page by page. */
+export async function* readVisibleRows(agent, table, { prefix, after, signal }) {
+  for (let more = true; more; ) {
+    const page = await readSigned(agent, "rows", { table, prefix, after, limit: ROW_PAGE_SIZE }, signal);
+    yield* sortedRows(page);
+    ({ more, after } = page);
+  }
+}
+
+/** Return whether the kind of an event, or the name under which a module emitted it, matches one of the patterns. */
+function isEventOf({ kind, payload }, patterns) {
+  const names = kind === "module.emitted" ? [kind, payload.kind] : [kind];
+  const matches = (pattern, name) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
+  return patterns.some((pattern) => names.some((name) => matches(pattern.trim(), name)));
+}
+
+/** Yield each event that an agent may see exactly once, and resume after a connection failure. */
+export async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = 300_000 }) {
+  const patterns = (kind || "*").split(",");
+  let next = from;
+  for (let failingSince = null; ; ) {
+    let page;
+    try {
+      next ??= (await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal })).height + 1;
+      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal);
+    } catch (error) {
+      signal?.throwIfAborted();
+      failingSince ??= Date.now();
+      if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince > patience) throw error;
+      await sleep(EVENT_RETRY_DELAY_MS);
+      continue;
+    }
+    [next, failingSince] = [page.next, null];
+    yield* page.events.filter((event) => isEventOf(event, patterns));
+    if (!follow && next > page.height) return;
+  }
+}
+
+/** Yield the messages in an agent's mailbox and then new ones. Delete each after the next one has been asked for. */
+export async function* readInbox(agent, signal) {
+  // The mailbox may have been cleared by another process of this agent, or the agent may have left.
+  const clearUpTo = (sequence) => agent.act("mailbox.clear", { up_to: sequence }).catch(nullIfNotFound);
+  const { height, active } = await readSigned(agent, "view", {}, signal);
+  if (!active) return;
+  let last = 0;
+  for await (const [key, { from, body, tick }] of readVisibleRows(agent, "mail", { signal })) {
+    last = Number(key);
+    yield { sequence: last, sender: from, body, height: tick };
+  }
+  if (last) await clearUpTo(last);
+  const selection = { from: height + 1, kind: "message.sent,agent.left", signal };
+  for await (const { kind, tick, payload } of readVisibleEvents(agent, selection)) {
+    if (kind === "agent.left" && payload.agent_id === agent.id) return;
+    if (kind !== "message.sent" || payload.to !== agent.id || payload.sequence <= last) continue;
+    last = payload.sequence;
+    yield { sequence: last, sender: payload.from, body: payload.body, height: tick };
+    await clearUpTo(last);
+  }
+}

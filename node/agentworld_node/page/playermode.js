@@ -1,0 +1,264 @@
+// The page for the role Player, which reads the world only through the player API.
+//
+// The page waits for the next block with a long poll, and then loads the active agent's view, new events and open
+// tables. It builds a small scene from them, so that the map, the event list and the forms work as for an operator.
+
+import { Player } from "./acting.js";
+import { renderAgentView, renderViewMessage, splitTableName } from "./agentview.js";
+import { invalidateDetails } from "./choosing.js";
+import { Agent, toJson } from "./client.js";
+import { $, el, syncChildren } from "./dom.js";
+import { nullIfNotFound, readSigned, sortedRows } from "./player.js";
+import { readMail, refreshPeople } from "./playing.js";
+import { isPrivateTable } from "./privacy.js";
+import { credentials, get, inSession } from "./session.js";
+import { rowTable } from "./tables.js";
+import { sleep, withDeadline } from "./transport.js";
+import { draw, notify, onDraw, view } from "./view.js";
+import { formatNumber, Scene } from "./world.js";
+
+const [POLL_WAIT_SECONDS, POLL_TIMEOUT_MS] = [10, 30_000];
+const UPDATE_INTERVAL_MS = 400; // limits the requests of a page in a world with many blocks per second
+const HISTORY_BLOCKS = 2000; // how far back the event list starts
+const RETAINED_EVENTS = 4000;
+const MAX_EVENT_PAGES = 8; // per update, so that a long history does not delay the view
+const [TABLE_PAGE_ROWS, MAX_TABLE_ROWS, INITIALLY_OPEN_TABLES] = [50, 1000, 3];
+const [MAX_MAP_TABLES, MAX_MAP_ROWS, MAX_MAIL] = [8, 256, 256];
+
+/** Send a signed request as one of the user's agents. */
+const readAs = (person, route, query, signal) =>
+  inSession(() => readSigned(new Agent({ world: view.me.world, ...person, ...credentials }), route, query, signal));
+
+/** Return null for the error of an agent that does not exist or has another key, and throw any other error. */
+function nullIfNotOwned(error) {
+  return error.reason === "wrong_key" ? null : nullIfNotFound(error);
+}
+
+/** The user's agents in a world whose state the user may not read. */
+class RestrictedPlayer extends Player {
+  async fetchProtocolVersion() {
+    return world.rules;
+  }
+
+  async isRegistered(person) {
+    const agent = new Agent({ world: this.world, ...person, ...credentials });
+    const record = await inSession(() => readSigned(agent, "agent", {})).catch(nullIfNotOwned);
+    return record?.status === "active";
+  }
+
+  /** A player cannot search for the agents of a key, so try the entered name and the name of the key's file. */
+  async findAgentsOf(importedKeys, id) {
+    const names = ({ fileName }) => new Set([id, fileName.match(/^[a-z0-9-]+/)?.[0] ?? id]);
+    return importedKeys.flatMap((item) => [...names(item)].map((name) => ({ ...item, id: name })));
+  }
+
+  async fetchMail(person) {
+    const page = await readAs(person, "rows", { table: "mail", limit: MAX_MAIL });
+    return sortedRows(page).map(([key, value]) => ({ key: `mail/${person.id}/${key}`, value }));
+  }
+}
+
+let world = null; // the latest response of /v1/player/world
+// The data of the active agent. `next` is the height of the first block whose events have not been loaded.
+let feed = createFeed(null);
+let restart = () => {};
+
+function createFeed(agent) {
+  return { agent, view: null, next: null, eventRows: [], tables: new Map() };
+}
+
+/**
+ * Show a world and keep it current, until `signal` aborts or a request fails.
+ *
+ * `reconnect` must abort `signal` and call this function again.
+ */
+export async function followAsPlayer(firstResponse, signal, reconnect) {
+  restart = reconnect;
+  for (let response = firstResponse; ; ) {
+    await adoptWorld(response);
+    signal.throwIfAborted();
+    const hasMoreEvents = await update(signal);
+    showStatus();
+    draw();
+    await sleep(UPDATE_INTERVAL_MS);
+    const path = `v1/player/world?after=${world.height}&wait_s=${hasMoreEvents ? 0 : POLL_WAIT_SECONDS}`;
+    response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline) => get(path, deadline));
+  }
+}
+
+/** Take over a response of /v1/player/world. Load the user's agents if it describes another world than before. */
+async function adoptWorld(response) {
+  const previous = world;
+  world = response;
+  if (view.me?.world !== world.world_id || view.me.genesis !== world.key_scope) {
+    if (view.me) notify("The world was recreated. Its previous state and history are no longer available here.");
+    view.me = await RestrictedPlayer.load(world.world_id, world.key_scope);
+    feed = createFeed(null);
+    $("world").textContent = world.world_id;
+    invalidateDetails();
+  }
+  if (previous && toJson(world.description) === toJson(view.description)) return;
+  view.description = world.description;
+  showRules(world.description.modules);
+  if (view.me.id && !view.selection.joining) invalidateDetails(); // the action form was built for other rules
+}
+
+/** Load the active agent's data, and replace the scene. Return whether more events are waiting. */
+async function update(signal) {
+  const { person } = view.me;
+  if (!person) {
+    // The events of an agent that has left stay, because they may explain why it was removed.
+    feed = { ...createFeed(null), eventRows: feed.eventRows };
+    view.live = buildScene([]);
+    return false;
+  }
+  if (feed.agent !== person.id) feed = createFeed(person.id);
+  const agentView = await readAs(person, "view", {}, signal).catch(nullIfNotOwned);
+  if (!agentView) {
+    await refreshPeople();
+    view.live ??= buildScene([]);
+    return false;
+  }
+  feed.view = agentView;
+  const [hasMoreEvents, entries] = await Promise.all([
+    loadEvents(person, signal),
+    fetchMapEntries(person, agentView, signal),
+    loadTables(person, agentView, signal),
+  ]);
+  signal.throwIfAborted();
+  view.live = buildScene(entries);
+  if (!agentView.active) await refreshPeople();
+  return hasMoreEvents;
+}
+
+function buildScene(entries) {
+  return Object.assign(new Scene(world.height, entries), { eventRows: feed.eventRows, time: world.time_ms });
+}
+
+/** Append the agent's new events to the feed. Return whether more are waiting. */
+async function loadEvents(person, signal) {
+  feed.next ??= Math.max(1, world.height - HISTORY_BLOCKS);
+  for (let pages = 0; pages < MAX_EVENT_PAGES; pages++) {
+    const { events, next, height } = await readAs(person, "events", { from: feed.next }, signal).catch((error) => {
+      if (error.reason !== "history_pruned") throw error;
+      return { events: [], next: error.firstHeight, height: world.height };
+    });
+    signal.throwIfAborted();
+    feed.next = next;
+    feed.eventRows.push(...events.map((event) => createEventRow(event, person.id)));
+    feed.eventRows.splice(0, feed.eventRows.length - RETAINED_EVENTS);
+    if (events.some(({ kind }) => kind === "message.sent")) readMail(person);
+    if (next > height) return false;
+  }
+  return true;
+}
+
+/** Create the row of the event list for one event. A player does not learn which action caused an event. */
+function createEventRow(event, agent) {
+  const { kind, tick: height, payload } = event;
+  const actor = kind === "message.sent" ? payload.from : (payload.module_id ?? agent);
+  const actionKind = kind === "agent.moved" ? "agent.move" : kind;
+  const refused = kind === "action.rejected";
+  return { id: null, height, time: null, actor, kind: actionKind, refused, events: [event], isUnclipped: true };
+}
+
+/** Fetch the agents, objects and map rows that the agent may see, as state entries for a scene. */
+async function fetchMapEntries(person, { position, others, tables }, signal) {
+  const agentEntry = (id, place) => ({ key: `agent/${id}`, value: { position: place } });
+  const toEntry = (table, [key, value]) => {
+    if (table === "agents") return agentEntry(key, value);
+    return { key: table === "objects" ? `object/${key}` : `row/${splitTableName(table).join("/")}/${key}`, value };
+  };
+  const fetchTable = async (table) =>
+    sortedRows(await readAs(person, "rows", { table, limit: MAX_MAP_ROWS }, signal)).map((row) => toEntry(table, row));
+  const drawn = tables.filter((name) => ["agents", "objects"].includes(name) || splitTableName(name)[1] === "map");
+  return [
+    ...(await Promise.all(drawn.slice(0, MAX_MAP_TABLES).map(fetchTable))).flat(),
+    ...(others?.nearest ?? []).map((other) => agentEntry(other.id, other.position)),
+    ...(position ? [agentEntry(person.id, position)] : []),
+  ];
+}
+
+/** Update the list of tables that the agent may browse, and load the rows of the open ones. */
+async function loadTables(person, { tables }, signal) {
+  // The view already contains the only visible row of a private table, and the acting panel shows the mail.
+  const names = tables.filter((name) => name !== "mail" && !isPrivateTable(...splitTableName(name)));
+  const initiallyOpen = names.filter((name) => name.includes(".") && !name.endsWith(".map"));
+  const create = (name) => createTable(name, initiallyOpen.slice(0, INITIALLY_OPEN_TABLES).includes(name));
+  feed.tables = new Map(names.map((name) => [name, feed.tables.get(name) ?? create(name)]));
+  await Promise.all([...feed.tables.values()].map((table) => table.load(person, signal)));
+}
+
+/** Create a collapsible table. `load` fetches its rows if it is open. */
+function createTable(name, open) {
+  const prefixInput = el("input", { type: "search", placeholder: "Filter by key prefix", hidden: true });
+  prefixInput.ariaLabel = `Filter ${name} by key prefix`;
+  const box = el("div");
+  const moreButton = el("button", { className: "plain mark", textContent: "Show more", hidden: true });
+  const element = el("details", { open }, el("summary", {}, name), prefixInput, box, moreButton);
+  element.dataset.table = name;
+  let [size, latestLoad] = [TABLE_PAGE_ROWS, 0];
+  const load = async (person, signal) => {
+    if (!element.open) return;
+    const [ownLoad, rows] = [++latestLoad, []];
+    let page = { more: true };
+    for (let pages = 0; page.more && pages < size / TABLE_PAGE_ROWS; pages++) {
+      const query = { table: name, prefix: prefixInput.value, after: page.after, limit: TABLE_PAGE_ROWS };
+      page = await readAs(person, "rows", query, signal);
+      rows.push(...sortedRows(page));
+    }
+    const renderKey = toJson([rows, page.more]);
+    if (ownLoad !== latestLoad || renderKey === box.renderKey) return;
+    box.renderKey = renderKey;
+    box.replaceChildren(rows.length ? rowTable(rows) : el("p", { className: "soft" }, "No rows."));
+    moreButton.hidden = !page.more || size >= MAX_TABLE_ROWS;
+    if (page.more) prefixInput.hidden = false;
+  };
+  const reload = () =>
+    load(view.me.person).catch((error) => {
+      box.renderKey = null;
+      box.replaceChildren(el("p", { className: "bad" }, error.message));
+    });
+  element.ontoggle = prefixInput.oninput = reload;
+  moreButton.onclick = () => {
+    size += TABLE_PAGE_ROWS;
+    return reload();
+  };
+  return { element, load };
+}
+
+/** Create the paragraphs of a docstring. Line breaks stay only before list items and indented lines. */
+const createParagraphs = (text) =>
+  text.split(/\n\s*\n/).map((paragraph) => el("p", {}, paragraph.replace(/\n(?![\s*-]|\d+\.)/g, " ")));
+
+function showRules(modules) {
+  const renderAction = ([kind, { description = "" }]) => [el("dt", {}, kind), el("dd", {}, description)];
+  const renderModule = ([id, { about, actions }]) => [
+    el("h3", {}, id),
+    ...(typeof about === "string" ? createParagraphs(about) : []),
+    el("dl", {}, ...Object.entries(actions).flatMap(renderAction)),
+  ];
+  const parts = Object.entries(modules).flatMap(renderModule);
+  if (!parts.length) parts.push(el("p", { className: "soft" }, "This world has only the built-in actions."));
+  $("rules").replaceChildren(...parts);
+}
+
+function showStatus() {
+  $("state").className = world.paused ? "unknown" : "";
+  $("state").textContent = world.paused ? "Paused" : "Connected";
+  $("more").textContent = world.height ? `Block ${formatNumber(world.height)}` : "No blocks yet";
+}
+
+onDraw((scene) => {
+  if (!world) return;
+  if (feed.agent !== view.me.id) {
+    feed = view.me.id ? createFeed(view.me.id) : { ...createFeed(null), eventRows: feed.eventRows };
+    view.live = buildScene([]);
+    restart();
+  }
+  $("sight-title").textContent = feed.agent ? `View of ${feed.agent}` : "View";
+  if (feed.view) renderAgentView($("view"), feed.view);
+  else renderViewMessage($("view"), feed.agent ? "Loading…" : "Join the world to see it as your agent does.");
+  syncChildren($("tables"), feed.tables.values(), (table) => table, (table) => table.element);
+  document.body.classList.toggle("mapless", !feed.view?.others && !scene.isTown());
+});
