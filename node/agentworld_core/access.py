@@ -226,7 +226,7 @@ def _separate_player_rules(policy: dict[str, Any]) -> dict[str, Any]:
     return policy | {_PLAYER_RULES_FIELD: players} if players else policy
 
 
-def _merge_player_rules(policy: Mapping[str, Any]) -> Mapping[str, Any]:
+def _merge_player_rules(policy: Any) -> Any:
     """Undo ``_separate_player_rules``. If the sections are malformed, the rules for players are left out."""
     if not isinstance(policy, Mapping):
         return policy

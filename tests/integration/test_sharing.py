@@ -18,6 +18,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
+from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ROLE_LIMIT_HEADER
@@ -67,6 +68,8 @@ async def check_guest_limits(links: dict[str, str], owner_token: str) -> None:
             assert (await answer(links["look"] + path, method, headers=claims))[0] == 403, path
         if is_internal:
             assert (await answer(links["play"] + path, method, headers=claims))[0] == 403, path
+        if is_internal or (method == "GET" and path.startswith("/v1/") and not path.startswith("/v1/player/")):
+            assert (await answer(links["player"] + path, method, headers=claims))[0] == 403, path
     for path in ("/v1/state/../../metrics", "/v1/state/%2e%2e/%2e%2e/metrics", "/page/..%2Fmetrics", "/x/../metrics"):
         assert (await answer(links["play"] + path))[0] == 404
     async with aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()) as session:
@@ -117,6 +120,9 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
         assert "only allows watching" in refused.stderr
         assert (await run_cli("submit", "-g", play, *JOIN)).returncode == 0
         assert (await run_cli("verify", "--replay", "-g", look)).returncode == 0
+        async with connect(links["player"], agent="ada") as ada:  # finds the key that `submit` has stored
+            await ada.act("agent.move", to=[3, 4])
+            assert (ada.client.is_player, (await ada.view())["position"]) == (True, [3, 4])
         other = f"{play.rpartition('.')[0]}.{base64.urlsafe_b64encode(bytes(32)).decode()[:43]}"
         async with GatewayClient(other, patience=0) as client:
             with pytest.raises(GatewayUnreachable, match=r"/invite/….*certificate does not match"):
@@ -133,6 +139,12 @@ async def test_links_survive_a_restart_and_are_revoked_by_renewal(
         monkeypatch.delenv("AGENTWORLD_SHARE_AT")  # the address is stored with the world
         assert json.loads((local.data / "share.json").read_text())["at"] == "127.0.0.1"
         assert await share(local) == links
+        stored = json.loads((local.data / "share.json").read_text())
+        del stored["player"]  # as an earlier release has written the file
+        (local.data / "share.json").write_text(json.dumps(stored))
+        renewed = await share(local)
+        assert {name for name in links if renewed[name] != links[name]} == {"player"}
+        links = renewed
         for words, says in (
             (("--at", "here"), "IPv4 address"),
             (("--at", "127.0.0.1:99999"), "IPv4 address"),

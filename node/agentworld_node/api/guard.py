@@ -27,8 +27,8 @@ RECHECK_INTERVAL_SECONDS = 1.0
 PERMISSION_HEADER = "Agentworld-May"
 """The response header that tells the web UI its user's role: ``look`` (Read), ``play`` (Submit) or ``player``."""
 
-_PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play", Role.PLAYER: "player"}
-_ROLE_LIMITS = {role.value: role for role in _PERMISSIONS}
+_PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play", Role.PLAYER: "player", Role.VIEW: "player"}
+_ROLE_LIMITS = {role.value: role for role in (Role.READ, Role.SUBMIT, Role.PLAYER)}
 
 
 @dataclass(frozen=True, kw_only=True)

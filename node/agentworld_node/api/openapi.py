@@ -265,7 +265,8 @@ def _error_schema() -> dict[str, Any]:
         name: {"type": "string"} for name in ("code", "message", "reason", "field", "value", "remedy", "waiting")
     }
     inner = {"type": "object", "required": ["code", "message", "retryable"], "properties": string_fields}
-    inner["properties"] = {**string_fields, "retryable": {"type": "boolean"}, "retry_after_ms": {"type": "integer"}}
+    integer_fields = {name: {"type": "integer"} for name in ("retry_after_ms", "first_height")}
+    inner["properties"] = {**string_fields, "retryable": {"type": "boolean"}, **integer_fields}
     return {"type": "object", "required": ["error"], "properties": {"error": inner}}
 
 

@@ -86,11 +86,11 @@ async def view(request: web.Request) -> web.Response:
 
 async def rows(request: web.Request) -> web.Response:
     """List the rows of a table that the signing agent may see."""
-    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
-    if "table" not in request.query:
-        raise InvalidField("is required", field="table", remedy="use one of the tables that /v1/player/view lists")
     table, prefix, after = (_query_key(request, name) for name in ("table", "prefix", "after"))
     limit = query_integer(request, "limit", DEFAULT_ROWS, 1, MAX_ROWS)
+    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
+    if not table:
+        raise InvalidField("is required", field="table", remedy="use one of the tables that /v1/player/view lists")
     async with reads.limits.large_response(request):
         body = await reads.rows(agent_id, table, prefix=prefix, after=after, limit=limit)
         return await compressed_json_response(request, body)
@@ -98,9 +98,9 @@ async def rows(request: web.Request) -> web.Response:
 
 async def events(request: web.Request) -> web.Response:
     """List the events that the signing agent may see, and with ``wait_s``, wait for the first one."""
+    start, deadline = query_integer(request, "from", 1, 1, MAX_HEIGHT), _poll_deadline(request)
     reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
-    ledger, deadline = reads.node.ledger, _poll_deadline(request)
-    start = query_integer(request, "from", 1, 1, MAX_HEIGHT)
+    ledger = reads.node.ledger
     while True:
         may_wait = await _wait_for_block(request, start, deadline=deadline)
         async with reads.limits.large_response(request, is_slow=start < ledger.first_height):

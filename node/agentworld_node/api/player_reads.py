@@ -23,7 +23,7 @@ from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, RateLimited
 from agentworld_core.ledger.chain import ChainState
-from agentworld_core.messages import Receipt, split_modules
+from agentworld_core.messages import ActionEnvelope, Receipt, split_modules
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.api.connections import Turns
@@ -143,17 +143,20 @@ class PlayerReads:
 
     async def receipt(self, requester: Requester, action_id: str) -> Receipt | PendingAction:
         """Return the status of an action of the requester. Raises the same error for all other actions."""
-        ledger, status = self.node.ledger, None
         with self._hiding_errors():
-            if (pending := self.node.gateway.mempool.get(action_id)) is not None:
-                status, action = pending, pending.action
-            elif (receipt := ledger.receipt(action_id)) and (
-                bundle := await in_decoder_thread(ledger.bundle, receipt.height)
-            ):
-                status, action = receipt, bundle.batch.actions[receipt.position]
-        if status is None or Requester(action.actor_id, action.public_key) != requester:
+            action, status = await self._find_action(action_id) or (None, None)
+        if action is None or status is None or Requester(action.actor_id, action.public_key) != requester:
             raise unknown_action_error(action_id)
         return status
+
+    async def _find_action(self, action_id: str) -> tuple[ActionEnvelope, Receipt | PendingAction] | None:
+        """Return a pending or committed action with its status, or None if this node does not have it."""
+        ledger = self.node.ledger
+        if (receipt := ledger.receipt(action_id)) is None:
+            pending = self.node.gateway.mempool.get(action_id)
+            return None if pending is None else (pending.action, pending)
+        bundle = await in_decoder_thread(ledger.bundle, receipt.height)
+        return None if bundle is None else (bundle.batch.actions[receipt.position], receipt)
 
     async def _latest_state(self) -> PlayerState:
         chain = self.node.ledger.chain

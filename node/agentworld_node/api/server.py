@@ -259,7 +259,8 @@ async def _resolve_used_nonce(node: Node, action: ActionEnvelope, result: Submit
     try:
         old_receipt = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
     except Busy as error:
-        return error
+        log.debug("failed to look up action %s: %s", action.action_id, error)  # not for players: it can name hashes
+        return Busy("cannot determine yet whether an older block contains the action", remedy="submit it again")
     if old_receipt is not None:
         return Accepted(old_receipt, duplicate=True)
     prunes = node.settings_file.content.storage.prune_to_bucket or node.pruned.height > 0

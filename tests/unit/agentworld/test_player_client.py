@@ -14,9 +14,9 @@ from tests.sealed_bids import write_sealed_bids
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def world(tmp_path):
-    return World(write_sealed_bids(tmp_path))
+@pytest.fixture(params=[False, True], ids=["kernel", "fast"])
+def world(tmp_path, request):
+    return World(write_sealed_bids(tmp_path), fast=request.param)
 
 
 async def test_a_player_reads_only_its_own_data(world):

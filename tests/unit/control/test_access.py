@@ -11,7 +11,8 @@ import pytest
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.access import AccessInputs, AccessPlan, plan_access
 from agentworld_control.access_status import access_conditions, access_status
-from agentworld_core.access import AccessPolicy, ServerCertificate, token_digest
+from agentworld_core.access import AccessPolicy, ClientRules, ServerCertificate, TokenGrant, token_digest
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.world_spec import WorldSpec
 from tests.authority import Authority
@@ -29,12 +30,13 @@ class Store:
         self.referenced: dict[str, dict[str, bytes]] = {}
         self.generated: dict[str, dict[str, bytes]] = {}
         self.policy: AccessPolicy | None = None
+        self.network: dict[str, Any] = {}
         self.now_ms = unix_ms()
 
     def apply(self, *tokens: dict[str, Any], tls: bool = False, is_loaded: bool = True, **inputs: Any) -> AccessPlan:
         """Plan and store a World with these tokens. ``is_loaded`` tells whether its node has the last policy."""
         gateway = {"access": {"tokens": list(tokens)}, **({"tls": {"secretRef": {"name": "tls"}}} if tls else {})}
-        self.spec = read_spec(WorldSpec, {"worldId": "aurora", "gateway": gateway})
+        self.spec = read_spec(WorldSpec, {"worldId": "aurora", "gateway": gateway, "network": self.network})
         planned = AccessInputs(
             world_name="aurora",
             spec=self.spec,
@@ -174,6 +176,45 @@ def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -
         (problem,) = store.apply(TEAM, AUDIT).problems
         assert "audit and team have the same value" in problem
         assert (store.team(), store.role_of(value)) == (value, "Read")
+
+
+@pytest.mark.parametrize(
+    ("roles", "accepted"),
+    [(["Submit", "Player"], "Player"), (["Player", "Read"], "View"), (["Read", "Submit", "Player"], "View")],
+)
+def test_value_of_a_player_token_gains_no_right_from_another_token(roles: list[str], accepted: str) -> None:
+    store = Store()
+    store.network = {"peers": "Members"}
+    generated = {"name": "team", "role": roles[0]}
+    store.apply(generated)
+    value = store.team()
+    store.referenced["mine"] = {"token": value.encode()}
+    for _ in range(2):
+        plan = store.apply(generated, *(AUDIT | {"name": role.lower(), "role": role} for role in roles[1:]))
+        assert "have the same value" in plan.problems[0]
+        assert (store.team(), store.role_of(value), store.policy) == (value, accepted, plan.policy)
+
+
+def test_node_without_the_role_player_applies_the_policy_and_refuses_players() -> None:
+    team, players = (TokenGrant(name="a", role=role, digest=token_digest(role)) for role in ("Submit", "Player"))
+    policy = AccessPolicy(internal_key="ab" * 32, clients=ClientRules(anonymous="Player", tokens=(team, players)))
+    written = json.loads(policy.to_json())
+    assert AccessPolicy.from_dict(written) == policy
+    del written["playerClients"]  # such a node ignores unknown fields
+    assert AccessPolicy.from_dict(written).clients == ClientRules(anonymous="None", tokens=(team,))
+
+
+@pytest.mark.parametrize(
+    ("access", "peers", "field"),
+    [
+        ({"anonymous": "Player"}, "Anyone", "network.peers"),
+        ({"tokens": [TEAM | {"role": "Player"}]}, "Anyone", "network.peers"),
+        ({"anonymous": "Read", "tokens": [TEAM | {"role": "Player"}]}, "Members", "anonymous"),
+    ],
+)
+def test_world_that_would_show_its_secrets_to_players_is_rejected(access: Any, peers: str, field: str) -> None:
+    with pytest.raises(InvalidField, match=f"{field}: .*read the whole world"):
+        read_spec(WorldSpec, {"worldId": "aurora", "gateway": {"access": access}, "network": {"peers": peers}})
 
 
 def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store: Store) -> None:

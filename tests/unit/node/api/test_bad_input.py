@@ -179,9 +179,9 @@ async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
                     assert named == (value in wrong), (asked, body)
                 checked.append(name)
     assert sorted(checked) == [
-        "after", "agent", "buckets", "force", "from", "from", "from", "full", "height", "height", "height", "kind",
-        "limit", "limit", "limit", "limit", "prefix", "proof", "restore", "sequence", "sequence", "since",
-        "timeout_s", "to", "to", "wait",
+        "after", "after", "after", "agent", "buckets", "force", "from", "from", "from", "from", "full", "height",
+        "height", "height", "kind", "limit", "limit", "limit", "limit", "limit", "prefix", "prefix", "proof", "restore",
+        "sequence", "sequence", "since", "table", "timeout_s", "to", "to", "wait", "wait_s", "wait_s",
     ]  # fmt: skip
 
 
