@@ -19,6 +19,7 @@ from agentworld_client.player_requests import (
     MAX_POLL_SECONDS,
     MAX_ROWS,
     Requester,
+    SigningAgent,
     check_key,
     record_document,
     unknown_action_error,
@@ -26,7 +27,6 @@ from agentworld_client.player_requests import (
 )
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
-from agentworld_client.submit import Agent
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import PlayerState, visible_events, visible_receipt
 from agentworld_core.codec import decode_value
@@ -135,7 +135,7 @@ class MemoryGateway(GatewayClient):
         )
 
     async def player_request(
-        self, agent: Agent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
+        self, agent: SigningAgent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
     ) -> dict[str, Any]:
         requester, state, query = Requester(agent.actor_id, agent.signer.public_key), self._chain.state, query or {}
         if route.startswith("actions/"):

@@ -23,6 +23,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied, retry_after_ms
+from agentworld_client.player_requests import SigningAgent
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
@@ -98,7 +99,7 @@ def allow_signing_again(action: ActionEnvelope, sign_again: SignAgain) -> Action
     return action
 
 
-def signing_agent(action: ActionEnvelope) -> Any:
+def signing_agent(action: ActionEnvelope) -> SigningAgent | None:
     """Return the ``Agent`` that would sign an action again, or None if no agent would."""
     return getattr(getattr(latest_version(action), "_renewal", None), "__self__", None)
 

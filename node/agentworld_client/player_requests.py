@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from agentworld_client.visibility import visible_description
 from agentworld_core.codec import encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.ids import check_id
-from agentworld_core.signing import Signer, key_id_of, verify_bytes
+from agentworld_core.signing import Ed25519Signer, Signer, key_id_of, verify_bytes
 from agentworld_core.world.state import AgentCount, AgentRecord, LeftRecord, NonceWindow, read_rules, start_positions
 from agentworld_core.world.tree import Tree
 
@@ -39,6 +39,14 @@ _HEADER_FORMATS = {
     TIME_HEADER: ("[0-9]{1,15}", "the Unix time in milliseconds"),
     SIGNATURE_HEADER: ("[0-9a-f]{128}", "an Ed25519 signature as 128 lowercase hexadecimal digits"),
 }
+
+
+class SigningAgent(Protocol):
+    """The part of an ``Agent`` that signs requests."""
+
+    world_id: str
+    actor_id: str
+    signer: Ed25519Signer
 
 
 @dataclass(frozen=True)
