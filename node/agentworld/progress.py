@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from importlib.util import find_spec
 from typing import TypeVar
 
@@ -25,13 +25,16 @@ def progress_bar(items: Iterable[_T], label: str = "steps", *, total: int | None
     in_notebook = type(sys.stderr).__module__.startswith("ipykernel.")
     if multiprocessing.parent_process() is not None or not (in_notebook or _is_terminal(sys.stderr)):
         return items
+    from tqdm import tqdm
+
+    create_bar: Callable[..., Iterable[_T]] = tqdm
     # Without ipywidgets, tqdm.auto would print a warning before it falls back to a text bar.
     if in_notebook and find_spec("ipywidgets"):
-        from tqdm.auto import tqdm
-    else:
-        from tqdm import tqdm
+        from tqdm.auto import tqdm as widget
+
+        create_bar = widget
     # With leave=None, the bar of a run inside a sweep disappears when the run ends.
-    return tqdm(items, label, total, leave=None, unit="", dynamic_ncols=not in_notebook)
+    return create_bar(items, label, total, leave=None, unit="", dynamic_ncols=not in_notebook)
 
 
 def _is_terminal(stream: object) -> bool:
