@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError, GatewayUnreachable
@@ -26,9 +26,6 @@ from agentworld_core.messages import Receipt
 from agentworld_core.world.events import MAILBOX_CLEARED, MESSAGE_SENT
 from agentworld_core.world.modules.apply import ACTION_TAKEN, AGENT_LEFT, MODULE_EMITTED
 from agentworld_core.world.state import MAILBOX_LIMIT
-
-if TYPE_CHECKING:
-    from agentworld_client.mcp.watch import WorldWatch
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +43,21 @@ SECONDS_PER_CHECK = 0.005
 _MAX_NOTICES = 16
 
 
+class SharedWatch(Protocol):
+    """The part of ``WorldWatch`` that its players use."""
+
+    height: int
+    description: dict[str, Any]
+    offered: Collection[str]
+    waiting: int
+
+    async def refresh(self) -> bool: ...
+
+    async def wake(self) -> None: ...
+
+    async def until(self, holds: Callable[[], bool], seconds: float) -> None: ...
+
+
 def is_unregistered(error: AgentWorldError) -> bool:
     """Return whether a player's request failed because its agent has never been registered."""
     return error.code == NotFound.code and error.field == "agent"
@@ -54,7 +66,7 @@ def is_unregistered(error: AgentWorldError) -> bool:
 class Player:
     """The texts of one agent's tools ``look``, ``wait`` and ``read``, and of the results of its actions."""
 
-    def __init__(self, me: ConnectedAgent, watch: WorldWatch):
+    def __init__(self, me: ConnectedAgent, watch: SharedWatch):
         self.me, self._watch = me, watch
         self.is_stirred = False
         """Whether another agent has done something that concerns this one since the last call of the tool ``look``."""
