@@ -12,12 +12,12 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.rule_failures import RuleFailedWarning
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value
-from agentworld_core.ids import check_id, is_kind
+from agentworld_core.ids import is_kind
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope, Receipt
 
 _MAX_VALID_KINDS = 1024
 _valid_kinds: set[str] = set()
-_create_tuple = tuple.__new__
+_create_object = object.__new__
 
 
 class WorldAgent:
@@ -65,18 +65,22 @@ class WorldAgent:
 class FastWorldAgent(WorldAgent):
     """The handle of an agent in a fast world. Its actions are signed only when the run is verified."""
 
-    def __init__(self, chain: MemoryChain, agent: Agent):
-        check_id(agent.actor_id, field="actor_id")
-        super().__init__(chain, agent)
-
     def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
         agent = self._agent
-        data = write(payload, NESTING) if payload else NO_PAYLOAD
-        if data is None or len(data) > MAX_PAYLOAD_BYTES or (kind not in _valid_kinds and not _check_kind(kind)):
+        data = _encode_payload(payload) if payload else NO_PAYLOAD
+        if data is None or (kind not in _valid_kinds and not _check_kind(kind)):
             return agent.act(kind, payload)  # this raises the usual error, or the kernel decides about the action
-        nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - the agent's signed actions use the same sequence
-        fields = agent, kind, data, nonce, self._chain.state.time_ms, agent.world_id
-        return _create_tuple(FastAction, fields)  # type: ignore[return-value]
+        action = _create_object(FastAction)  # calling the class would take twice as long
+        action.agent, action.action_kind, action.payload_cbor = agent, kind, data
+        action.timestamp_ms, action.world_id = self._chain.state.time_ms, agent.world_id
+        action.nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - signed actions use the same sequence
+        return action  # type: ignore[return-value]
+
+
+def _encode_payload(payload: dict[str, Value]) -> bytes | None:
+    """Encode a payload, or return None if it is too large or not plain data."""
+    data = write(payload, NESTING)
+    return None if data is None or len(data) > MAX_PAYLOAD_BYTES else data
 
 
 def _check_kind(kind: str) -> bool:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from agentworld_client.submit import Agent
 from agentworld_core.codec import encode_value
+from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.actions import sign_action
@@ -14,7 +13,8 @@ NO_PAYLOAD = encode_value({})
 _SCHEMA_NUMBER = 1  # of ActionEnvelope
 
 
-class FastAction(NamedTuple):
+@dataclass(slots=True)
+class FastAction:
     """An action with the fields that an agent chooses. Its id is that of the signed action."""
 
     agent: Agent
@@ -23,6 +23,9 @@ class FastAction(NamedTuple):
     nonce: int
     timestamp_ms: int
     world_id: str
+
+    def __hash__(self) -> int:
+        return hash((self.actor_id, self.nonce))
 
     @property
     def actor_id(self) -> str:

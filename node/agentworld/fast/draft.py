@@ -21,41 +21,36 @@ ACTOR_PREFIXES = (b"nonce/", b"draws/")
 _MIN_CACHED_ROWS = 1024
 
 
-class RowCache(dict[str, bytes | None]):
-    """The current encoding of rows by state key, or None for a missing row. Other rows are loaded from ``tree``.
+class Actor:
+    """A registered agent's lowest usable nonce and its counters for random numbers, while they are not in the tree.
 
-    The shortcut uses it as ``Reading.had``, so it also has outdated entries of other records that rules have read.
+    ``kind`` is that of its last action, and ``chance_prefix`` is that action's source of random numbers without the
+    count at its end.
     """
 
-    tree: Tree
-
-    def __missing__(self, key: str) -> bytes | None:
-        data = self[key] = self.tree.get(key.encode())
-        return data
-
-
-class Actor:
-    """A registered agent's lowest usable nonce and its counters for random numbers, while they are not in the tree."""
-
-    __slots__ = ("agent", "counters", "next_nonce")
+    __slots__ = ("agent", "chance_prefix", "counters", "kind", "next_nonce")
 
     def __init__(self, agent: Agent, next_nonce: int, counters: dict[str, int]):
         self.agent = agent
         self.next_nonce = next_nonce
         self.counters = counters
+        self.kind, self.chance_prefix = "", b""
 
 
 class FastDraft(StateDraft):
     """A draft that spans all blocks of a world.
 
-    To change an existing row without the kernel, set it in both ``rows`` and ``unsaved_rows``. ``actors`` has the agents
-    whose records are outdated, by id. Call ``release`` before the kernel executes an action of one of them.
+    ``rows`` caches the current encoding of rows by state key, with None for a missing row. To change an existing row
+    without the kernel, set it there and in ``unsaved_rows``. The shortcut uses the cache as ``Reading.had``, so it also
+    has outdated entries for other keys that rules have read.
+
+    ``actors`` has the agents whose records are outdated, by id. Call ``release`` before the kernel executes an action
+    of one of them.
     """
 
     def __init__(self, base: Tree):
         super().__init__(base)
-        self.rows = RowCache()
-        self.rows.tree = base
+        self.rows: dict[str, bytes | None] = {}
         self.unsaved_rows: dict[str, bytes | None] = {}
         self.actors: dict[str, Actor] = {}
         self._row_undo_log: dict[str, bytes | None] = {}
@@ -73,16 +68,22 @@ class FastDraft(StateDraft):
         self.unsaved_rows.update(self._row_undo_log)
         self._row_undo_log = {}
 
+    def row(self, key: str) -> bytes | None:
+        """Return the current encoding of the row with this state key, or None if there is none."""
+        if key not in self.rows:
+            self.rows[key] = self._base.get(key.encode())
+        return self.rows[key]
+
     def encoded(self, kind: type[Record], name: str | int, second: str | int = "", *, key: bytes = b"") -> bytes | None:
         if kind is RowRecord:
-            return self.rows[f"row/{name}/{second}"]
+            return self.row(f"row/{name}/{second}")
         return super().encoded(kind, name, second, key=key)
 
     def _change(self, record_id: tuple[type[Record], str | int, str | int], record: Record | None) -> None:
         kind, name, second = record_id
         if kind is RowRecord:
             key = f"row/{name}/{second}"
-            self._row_undo_log.setdefault(key, self.rows[key])
+            self._row_undo_log.setdefault(key, self.row(key))
             self.rows[key] = self.unsaved_rows[key] = None if record is None else record.encode()
             return
         if kind is AgentRecord and record is None:
@@ -157,7 +158,7 @@ class FastDraft(StateDraft):
             changes = {key.encode(): data for key, data in self.unsaved_rows.items()}
             saved = self._base.update(changes)
             self._scan_tree = saved if self._scan_tree is self._base else self._scan_tree.update(changes)
-            self._base = self.rows.tree = saved
+            self._base = saved
             self.unsaved_rows.clear()
 
     def _save_records(self) -> dict[bytes, bytes | None]:
@@ -168,7 +169,6 @@ class FastDraft(StateDraft):
             for (kind, name, second), record in self.changed.items()
         }
         StateDraft.__init__(self, self._base.update(changes))
-        self.rows.tree = self._base
         return changes
 
 

@@ -19,31 +19,14 @@ from agentworld.fast.encoding import NESTING, read, write
 from agentworld.native import NativeScript, running
 from agentworld.values import Reading, alone, calls, kept
 from agentworld_core.codec import decode_value, encode_value
-from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Readable, Sandbox
+from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _PLAIN_TYPES = (int, float, str, bytes, list, tuple, dict, set, type(None))
 
 
-class _LoadedEntries(dict[str, bytes | None]):
-    def __init__(self, world: Readable):
-        super().__init__()
-        self._world = world
-
-    def __missing__(self, key: str) -> bytes | None:
-        data = self[key] = self._world.read(key.encode())
-        return data
-
-
-def create_reading(world: Readable, had: dict[str, bytes | None] | None = None) -> Reading:
-    """Create the cache for a call of a resident script. Its ``had`` must load a missing row by itself."""
-    reading = Reading(world)
-    reading.had = _LoadedEntries(world) if had is None else had
-    return reading
-
-
 class _FastRows(Rows):
-    """A table whose most frequent operations use the cache of the call directly. ``Rows`` raises all errors.
+    """A script's own table, whose frequent operations use the cache of the call directly. ``Rows`` raises all errors.
 
     The methods repeat a few lines, because a further Python call for each row would cost several percent of an action.
     """
@@ -58,7 +41,10 @@ class _FastRows(Rows):
         if state_key in now:
             row = now[state_key]
         else:
-            data = call.had[state_key]
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
             row = now[state_key] = None if data is None else read(data)[0]
         return default if row is None else row
 
@@ -72,7 +58,10 @@ class _FastRows(Rows):
         if state_key in now:
             row = now[state_key]
         else:
-            data = call.had[state_key]
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
             row = now[state_key] = None if data is None else read(data)[0]
         if row is None:
             raise KeyError(key)
@@ -88,7 +77,10 @@ class _FastRows(Rows):
         if state_key in now:
             row = now[state_key]
         else:
-            data = call.had[state_key]
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
             row = now[state_key] = None if data is None else read(data)[0]
         if row is None:
             row = self[key] = default
@@ -98,7 +90,7 @@ class _FastRows(Rows):
         return self.get(key) is not None
 
     def __setitem__(self, key: str, row: Any) -> None:
-        if row is not None and calls and type(key) is str and not self._module:
+        if row is not None and calls and type(key) is str:
             state_key = self._prefix + key
             if len(state_key) <= MAX_KEY_BYTES and state_key.isascii():
                 calls[-1].now[state_key] = row
@@ -125,7 +117,7 @@ class ResidentScript(NativeScript):
         self.script.module_id = module_id
         for namespace in self._namespaces.values():
             for table in namespace.values():
-                if type(table) is Rows:
+                if type(table) is Rows and not table._module:  # noqa: SLF001
                     table.__class__ = _FastRows
                     with running(self.script):
                         table._resolve_prefix()  # noqa: SLF001
@@ -237,7 +229,7 @@ class FastSandbox:
                 given[name] = decode_value(given[name])
         assert call.world is not None, "every world in this process has a protocol version with rows"
         with alone:
-            calls.append(create_reading(call.world))
+            calls.append(Reading(call.world))
             try:
                 return script.run(given, given["state"])
             except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it

@@ -10,16 +10,15 @@ near a limit, its output is handed to the kernel, which treats it as that of any
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
 from typing import Any
 
 import agentworld
 from agentworld import Action, Refused, _MissingField
-from agentworld.fast.actions import FastAction
+from agentworld.fast.actions import NO_PAYLOAD, FastAction
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, read, write
 from agentworld.fast.journal import Changes, FastBlock, Outcome, Rows
-from agentworld.fast.scripts import FastSandbox, ResidentScript, create_reading, encode_output, failure_of
+from agentworld.fast.scripts import FastSandbox, ResidentScript, encode_output, failure_of
 from agentworld.values import Reading, alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
@@ -56,26 +55,26 @@ _EMPTY_STATE = encode_value({})
 # Together with the largest state and result, these stay below the 256 KiB of a script's output.
 _MAX_CHANGED_ROWS = 32
 _MAX_EMITS_BYTES = 32 * 1024
-_create_object = object.__new__
 _MAX_CACHED = 1024
 _MAX_CACHED_PAYLOAD_BYTES = 64
 
 
-class _LazyAction(Action):
-    """The action that a rule receives. Most rules never read its id, which takes two hashes."""
+class _CurrentAction(Action):
+    """The action that a rule receives. One object serves consecutive actions of a kind, because that is cheaper."""
 
     source: FastAction
 
-    @cached_property
+    def __init__(self, kind: str, time_ms: int):
+        self.actor, self.kind, self.time_ms = "", kind, time_ms
+        self.payload = asking({}, _MissingField)
+
+    @property
     def id(self) -> str:  # type: ignore[override]
+        """The id of the action, which takes two hashes and which few rules read."""
         return self.source.action_id
 
-    @cached_property
-    def payload(self) -> dict[str, Any]:  # type: ignore[override]
-        return asking(read(self.source.payload_cbor)[0], _MissingField)
 
-
-_LazyAction.__name__ = Action.__name__  # error messages name the class
+_CurrentAction.__name__ = Action.__name__  # error messages name the class
 
 
 class _Route:
@@ -92,15 +91,14 @@ class _Route:
         if len(self._rules) == 1:
             self.rule = self._call_with_fields if kind in self.script.payloads else self.first_rule
 
-    def _call_all(self, state: Any, action: _LazyAction) -> Any:
+    def _call_all(self, state: Any, action: _CurrentAction) -> Any:
         return self.script._call_rules(self._rules, state, action)  # noqa: SLF001
 
-    def _call_with_fields(self, state: Any, action: _LazyAction) -> Any:
+    def _call_with_fields(self, state: Any, action: _CurrentAction) -> Any:
         """Call a rule that declares its fields. Checking them costs more than most rules, so it is done once."""
         data = action.source.payload_cbor
-        payload = action.payload = asking(read(data)[0], _MissingField)
         if data in self._accepted:
-            return self.first_rule(state, action, **payload)
+            return self.first_rule(state, action, **action.payload)
         result = self._call_all(state, action)
         if len(self._accepted) < _MAX_CACHED and len(data) <= _MAX_CACHED_PAYLOAD_BYTES:
             self._accepted.add(data)
@@ -127,33 +125,37 @@ class Shortcut:
         """Execute a block's next actions up to the first that needs the kernel, and return how many events they had."""
         with alone:
             previous = agentworld.script
-            calls.append(reading := create_reading(StateReader(self._draft), self._draft.rows))
+            reader = StateReader(self._draft)
+            calls.append(reading := Reading(reader))
+            reading.had = self._draft.rows  # no row changes during a call, so all calls can share it
             try:
-                return self._execute(block, reading)
+                return self._execute(block, reading, reader)
             finally:
                 calls.pop()
                 agentworld.script = previous
 
-    def _execute(self, block: FastBlock, reading: Reading) -> int:  # noqa: C901, PLR0912, PLR0915
+    def _execute(self, block: FastBlock, reading: Reading, reader: StateReader) -> int:  # noqa: C901, PLR0912, PLR0915
         """Run the loop of ``execute``. It is one function with local variables, because it decides the mode's speed."""
         draft, digest, time_ms = self._draft, self._digest, block.time_ms
         actors, stored, now = draft.actors, draft.rows, reading.now
         store_rows, mark_unsaved = stored.update, draft.unsaved_rows.update
         actions, outcomes, counts = block.actions, block.outcomes, block.counts
-        current_kind, prefix, old_state, events = "", "", b"", 0
+        current_kind, old_state, events = "", b"", 0
         route: Any = None
         script: Any = None
         rule: Any = None
+        trigger: Any = None
         outcome: Outcome | None
         for position in range(len(outcomes), len(actions)):
             action = actions[position]
             if type(action) is not FastAction:
                 break
-            agent, kind, _, nonce, _, _ = action
+            agent, kind, nonce = action.agent, action.action_kind, action.nonce
             if kind != current_kind:
                 if (route := self._route_of(kind)) is None:
                     break
-                current_kind, prefix, rule, old_state = kind, route.prefix, route.rule, self._state_of(route)
+                current_kind, rule, old_state = kind, route.rule, self._state_of(route)
+                trigger = _CurrentAction(kind, time_ms)
                 script = agentworld.script = route.script
                 script.cause, script.refusals, script.emits, script.removed = "", [], [], {}
                 script.rule = route.first_rule
@@ -173,11 +175,13 @@ class Shortcut:
 
             now.clear()
             reading.last_row = ""
-            script.chance = action_chance(digest, actor_id, kind, count)
+            if actor.kind != kind:
+                actor.kind, actor.chance_prefix = kind, action_chance(digest, actor_id, kind, 0).removesuffix(b"0\0")
+            script.chance = actor.chance_prefix + b"%d\0" % count
             script.draw = 0
-            trigger = _create_object(_LazyAction)
-            trigger.source, trigger.actor, trigger.kind = action, actor_id, kind
-            trigger.time_ms = time_ms
+            trigger.source, trigger.actor = action, actor_id
+            if action.payload_cbor is not NO_PAYLOAD or trigger.payload:
+                trigger.payload = asking(read(action.payload_cbor)[0], _MissingField)
             state = {} if old_state is _EMPTY_STATE else read(old_state)[0]
             try:
                 result = rule(state, trigger)
@@ -194,14 +198,21 @@ class Shortcut:
                 rows: Rows = {}
                 is_update = True  # whether the rule has only changed existing rows of its own, within their limit
                 for key, row in now.items():
-                    data, old = write(row, NESTING), stored[key]
+                    data = write(row, NESTING)
+                    try:
+                        old = stored[key]
+                    except KeyError:  # the rule has written the row without reading it
+                        old = draft.row(key)
                     if row is None or old is None or data is None:  # deleted, new, or not plain data
                         if row is not None or old is not None:
                             rows[key], is_update = data, False
                     elif data != old:
                         rows[key] = data
-                        if len(data) > MAX_ROW_BYTES or not key.startswith(prefix):
+                        if len(data) > MAX_ROW_BYTES:
                             is_update = False
+                if reader.used:  # only then can the rule have seen, and changed in place, data that is not its own
+                    reader.used = False
+                    is_update = is_update and all(key.startswith(route.prefix) for key in rows)
                 data = old_state if old_state is _EMPTY_STATE and not state else write(state, NESTING)
                 is_plain = data == old_state and result is None and not script.emits and not script.removed
                 if is_update and is_plain and len(now) <= _MAX_CHANGED_ROWS:

@@ -1,0 +1,349 @@
+"""The interface of a fast world. test_fast_equivalence.py compares its results with those of the kernel."""
+
+from __future__ import annotations
+
+import copy
+import gc
+import pickle
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld.fast import encoding
+from agentworld.fast.chain import _FastRun
+from agentworld.world import RuleFailed, RuleFailedWarning, RunDiffers, World
+from agentworld_client.errors import ActionNotTaken
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
+from tests.readme import code_block, code_blocks
+
+GUIDE = "docs/guides/fast-runs.md"
+SHOP = """
+from agentworld import chance, emit, every_beat, on, refuse, remove, rows, start, view
+
+PRICE = 3
+start({"beats": 0})
+gold, orders = rows("gold"), rows("orders")
+seen = []
+
+
+@on("shop.earn")
+def earn(state, action, amount: int = 1):
+    gold[action.actor] = gold.get(action.actor, 0) + amount
+    if amount < 0:
+        refuse("nobody earns less than nothing")
+    emit("shop.earned", to=[action.actor], amount=amount)
+    return gold[action.actor] // PRICE
+
+
+@on("shop.order")
+def order(state, action):
+    orders.clear()
+    orders[action.id] = chance(1_000_000)
+    return orders[action.id]
+
+
+@on("shop.weigh")
+def weigh(state, action):
+    gold[action.actor] = 1 / action.payload["by"]
+
+
+@on("shop.quit")
+def leave(state, action):
+    print("goodbye")
+    remove(action.actor)
+
+
+@on("shop.remember")
+def remember(state, action):
+    seen.append(1)
+    gold[action.actor] = len(seen)
+
+
+@on("shop.count")
+def count(state, action):
+    return sum(number % 3 for number in range(200_000))
+
+
+@every_beat()
+def tick(state):
+    state["beats"] += 1
+
+
+@view
+def see(state, agent):
+    return gold.get(agent)
+"""
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    path = tmp_path_factory.mktemp("fast") / "shop.py"
+    path.write_text(SHOP)
+    return path
+
+
+@pytest.fixture
+def world(shop):
+    return World(shop, seed=1, fast=True, strict=True)
+
+
+def test_queries_return_results_events_and_earlier_states(world):
+    ada, bob = world.agents(["ada", "bob"])
+    receipts = world.step([ada.action("shop.earn", amount=6), bob.action("shop.earn", amount=-1)], ms=2_000)
+    assert [(receipt.code, receipt.results) for receipt in receipts] == [("", {"shop": 2}), ("denied", None)]
+    assert receipts == tuple(receipts) == receipts[:1] + receipts[1:]
+    assert ada.act("shop.earn").results == {"shop": 2}
+
+    assert (world.steps, world.height, world.module_state("shop")) == (1, 4, {"beats": 2})
+    assert world.rows("shop", "gold") == {"ada": 7}
+    assert [(row["height"], row["value"]) for row in world.history("shop", "gold")] == [(3, 6), (4, 7)]
+    assert [row["amount"] for row in world.table("shop.earned")] == [6, 1]
+    assert [event.data["amount"] for event in world.events("shop.*", start=4)] == [1]
+    assert [event.name for event in world.events(agent="bob", start=2)] == ["action.rejected"]
+    assert (ada.view()["views"], world.view("ada", 3)["views"]) == ({"shop": 7}, {"shop": 6})
+
+
+def test_plain_actions_skip_the_kernel(world, monkeypatch):
+    ada = world.agent("ada")
+    monkeypatch.delattr(_FastRun, "execute_alone")
+    receipts = world.step(
+        [ada.action("shop.earn", amount=amount) for amount in (1, 1, -1)] + [ada.action("shop.order")]
+    )
+    assert [receipt.ok for receipt in receipts] == [True, True, False, True]
+
+
+def test_rule_runs_once_when_the_kernel_finishes_its_action(world, capsys):
+    ada = world.agent("ada")
+    ada.act("shop.quit")
+    assert capsys.readouterr().out == "goodbye\n"
+    with pytest.raises(ActionNotTaken, match="left"):
+        ada.act("shop.earn")
+
+
+@pytest.mark.parametrize(("by", "cause"), [(0, "line 28, in weigh: ZeroDivisionError"), (2, "a float cannot be kept")])
+def test_failure_names_its_cause_and_changes_nothing(world, by, cause):
+    ada = world.agent("ada")
+    with pytest.raises(RuleFailed, match=cause) as caught:
+        world.step([ada.action("shop.earn"), ada.action("shop.weigh", by=by)])
+    assert [receipt.ok for receipt in caught.value.receipts] == [True, False]
+    assert world.rows("shop", "gold") == {"ada": 1}
+    with pytest.warns(RuleFailedWarning, match=cause), pytest.raises(ActionNotTaken):
+        world.fork("lenient", strict=False).agent("ada").act("shop.weigh", by=by)
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        lambda world: world.agent("Not an id"),
+        lambda world: world.agent("ada").action("Not a kind"),
+        lambda world: world.agent("ada").action("agent.move", to=[0.5, 1]),
+        lambda world: world.agent("ada").action("message.send", body="x" * 100_000),
+        lambda world: world.agent("ada").act("nobody.listens"),
+    ],
+)
+def test_invalid_input_raises_the_same_error_as_in_a_signed_world(mistake):
+    errors = []
+    for fast in (True, False):
+        with pytest.raises((AgentWorldError, ActionNotTaken)) as caught:
+            mistake(World(fast=fast))
+        errors.append((caught.type, str(caught.value)))
+    assert errors[0] == errors[1]
+
+
+def test_action_of_another_world_commits_nothing(world):
+    ada = world.agent("ada")
+    with pytest.raises(WrongWorld):
+        world.step([ada.action("shop.earn"), world.fork("other").agent("ada").action("shop.earn")])
+    assert (world.height, world.rows("shop", "gold")) == (1, {})
+
+
+def test_copies_and_forks_are_independent_and_share_their_draws(world):
+    world.agent("ada").act("shop.order")
+    twins = [copy.copy(world), pickle.loads(pickle.dumps(world)), world.fork("fork"), world]
+    draws = [twin.agent("ada").act("shop.order").results["shop"] for twin in twins]
+    reseeded = world.fork("reseeded", seed=2)
+    others = [one.agent("ada").act("shop.order").results["shop"] for one in (reseeded.fork("next"), reseeded, world)]
+    assert len(set(draws)) == 1
+    assert others[0] == others[1] != others[2]
+
+
+@pytest.mark.slow
+def test_fork_changes_parameters_and_mode(world):
+    world.agent("ada").act("shop.earn", amount=9)
+    assert world.fork("cheap", PRICE=1).agent("ada").act("shop.earn").results == {"shop": 10}
+    signed = world.fork("signed", fast=False)
+    assert signed.agent("ada").act("shop.earn").results == {"shop": 3}
+    assert signed.verify().state_root == signed.state_root
+
+
+async def test_connected_agents_and_handles_share_their_nonces(world):
+    handle = world.agent("ada")
+    async with world.connect(agent="ada") as ada:
+        for _ in range(2):
+            handle.act("shop.earn")
+            await ada.act("shop.earn", amount=10)
+        assert (await ada.view())["views"] == {"shop": 22}
+        assert [event.data["amount"] for event in world.events("shop.earned")] == [1, 10, 1, 10]
+    assert world.verify().actions == 5
+
+
+@pytest.mark.slow
+def test_archive_of_a_fast_run_can_be_continued_with_its_built_modules(world, tmp_path):
+    world.agent("ada").act("shop.earn", amount=5)
+    world.export(tmp_path / "run.tar")
+    future = World.from_source(tmp_path / "run.tar", fast=True)
+    assert future.agent("ada").act("shop.earn").results == {"shop": 2}
+    assert future.verify().actions == 1
+
+
+@pytest.mark.slow
+def test_step_beyond_the_limits_of_a_block_is_verified(world):
+    ada = world.agent("ada")
+    receipts = world.step([ada.action("shop.earn") for _ in range(1_500)], ms=1_000)
+    assert all(receipt.ok for receipt in receipts)
+    assert world.verify().height > world.height == 2
+
+
+def test_kernel_has_no_budget_for_a_block(world):
+    ada = world.agent("ada")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agentworld.fast.shortcut.Shortcut._route_of", lambda *_: None)
+        patch.setattr("agentworld_core.world.modules.execution.STEP_CALLS", 2)
+        assert all(receipt.ok for receipt in world.step([ada.action("shop.earn") for _ in range(5)]))
+
+
+def test_verify_names_a_global_variable_and_writes_no_archive(world, tmp_path):
+    ada = world.agent("ada")
+    world.step([ada.action("shop.remember"), ada.action("shop.earn"), ada.action("shop.remember")])
+    with pytest.raises(RunDiffers, match=r"shop\.remember of ada.*shop\.py: seen") as caught:
+        world.verify(tmp_path / "run.tar")
+    assert caught.value.height == 2
+    assert not (tmp_path / "run.tar").exists()
+
+
+def test_verify_explains_that_a_rule_needs_more_fuel(shop, world):
+    world.agent("ada").act("shop.count")
+    with pytest.raises(RunDiffers, match=r"(?s)out_of_fuel.*fuel_limit above 10_000_000"):
+        world.verify()
+    generous = World(shop, fast=True, fuel_limit=2_000_000_000)
+    generous.agent("ada").act("shop.count")
+    assert generous.verify().actions == 2
+
+
+def test_verify_compares_the_final_state(world):
+    world.agent("ada").act("shop.earn")
+    draft = world._chain._draft
+    draft.rows["row/shop/gold/ada"] = draft.unsaved_rows["row/shop/gold/ada"] = b"\x09"
+    with pytest.raises(RunDiffers, match="row/shop/gold/ada is 9 in this run, but 1 in the kernel"):
+        world.verify()
+
+
+def count_objects(world):
+    """Count the objects that a world refers to, except for code and what that refers to."""
+    seen, queue = set(), [world]
+    while queue:
+        item = queue.pop()
+        if id(item) not in seen and not callable(item) and not isinstance(item, type(sys)):
+            seen.add(id(item))
+            queue += [*item, *item.values()] if isinstance(item, dict) else gc.get_referents(item)
+    return len(seen)
+
+
+@pytest.mark.parametrize("record", [False, True])
+def test_memory_grows_only_if_the_run_is_recorded(shop, record, monkeypatch):
+    monkeypatch.setattr("agentworld.fast.draft._MIN_CACHED_ROWS", 0)
+    world = World(shop, fast=True, record=record)
+    agents = world.agents(["ada", "bob", "cy"])
+
+    def run(steps):
+        counts = []
+        for number in range(steps):
+            actions = [agent.action(kind) for agent in agents for kind in ("shop.earn", "shop.order")]
+            world.step([*actions, agents[0].action("agent.move", to=[100 * world.height, 0])], ms=2_000)
+            if number >= steps - 30:  # the cache of rows fills and empties several times in 30 steps
+                counts.append(count_objects(world))
+        return max(counts)
+
+    growth = -run(30) + run(150)
+    assert growth > 1_000 if record else growth < 30
+    assert world.rows("shop", "gold")["ada"] == 180
+
+
+def test_unrecorded_world_keeps_its_last_step(shop):
+    world = World(shop, fast=True, record=False)
+    ada = world.agent("ada")
+    world.step([ada.action("shop.earn")], ms=3_000)
+    assert [event.height for event in world.events(["step.beat", "shop.earned"], start=2)] == [2, 3, 4, 4]
+    assert len(world.events("shop.earned", start=2, agent="ada")) == 1
+    assert world.fork("next").rows("shop", "gold") == {"ada": 1}
+    for query in (world.events, world.table, world.verify, lambda: world.history("shop", "gold")):
+        with pytest.raises(NotAvailable, match="record=True"):
+            query()
+    with pytest.raises(InvalidField, match="fast=True"):
+        World(record=False)
+
+
+def test_what_needs_signed_blocks_names_the_remedy(world):
+    world.agent("ada").act("shop.earn")
+    for query in (lambda: world.state_root, world.show):
+        with pytest.raises(NotAvailable, match="verify"):
+            query()
+    with pytest.raises(NotAvailable, match="omit height"):
+        world.value("draws/ada", height=1)
+    governor = world._agent("dev", world._derive_signer("governance"))
+    with pytest.raises(NotAvailable, match="fork"):
+        world.step([governor.act("artifact.remove", {})])
+
+
+def test_interrupted_world_does_not_continue(world, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    ada = world.agent("ada")
+    with monkeypatch.context() as patch:
+        patch.setattr("builtins.print", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            world.step([ada.action("shop.earn"), ada.action("shop.quit")])
+    with pytest.raises(NotAvailable, match="interrupted"):
+        world.step()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "place", ["import prices\n@on('a.b')\ndef rule(s, a):", "@on('a.b')\ndef rule(s, a):\n import prices"]
+)
+def test_script_imports_a_local_file(tmp_path, place):
+    (tmp_path / "prices.py").write_text("from agentworld import rows\npaid = rows('paid')\n")
+    body = " prices.paid['all'] = prices.paid.get('all', 0) + 2\n return prices.paid['all']\n"
+    (tmp_path / "till.py").write_text(f"from agentworld import on\n{place}\n{body}")
+    ada = World(tmp_path / "till.py", fast=True, strict=True).agent("ada")
+    assert [ada.act("a.b").results["till"] for _ in range(2)] == [2, 4]
+    assert "prices" not in sys.modules
+
+
+def test_encoding_without_the_rust_extension():
+    assert encoding._read_in_python(encoding._write_in_python({"bb": (1,), "a": None}, 4)) == ({"a": None, "bb": [1]},)
+    deep = 1
+    for _ in range(13):
+        deep = [deep]
+    for write in (encoding._write_in_python, encoding.write):
+        assert [write(value, 4) is None for value in (0.5, {1: 2}, 2**64, deep, deep[0])] == [True] * 4 + [False]
+
+
+@pytest.mark.slow
+def test_guide_prints_the_documented_output(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    sections = {
+        "Run a model": "gifts.py",
+        "Verify a run": None,
+        "Find the cause of a difference": "tickets.py",
+        "Keep memory flat": None,
+    }
+    names = {}
+    for heading, script in sections.items():
+        blocks = code_blocks(heading, "python", page=GUIDE)
+        if script:
+            Path(script).write_text(blocks[0])
+        exec(blocks[-1], names)
+        assert capsys.readouterr().out.split() == code_block(heading, "text", page=GUIDE).split()
