@@ -199,7 +199,7 @@ def test_out_of_fuel_error_suggests_a_remedy(tmp_path):
     (tmp_path / "sums.py").write_text(
         "from agentworld import on\n\n@on('sum.up')\ndef up(s, a):\n    sum(range(10**9))\n"
     )
-    with pytest.raises(ActionNotTaken, match=r"sums failed: it needs more than its max_gas of .*: do less at once"):
+    with pytest.raises(ActionNotTaken, match=r"sums failed: it needs more than the world's fuel limit of .*: raise"):
         World([tmp_path / "sums.py"]).agent("ada").act("sum.up")
 
 
