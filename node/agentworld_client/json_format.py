@@ -10,10 +10,17 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 
+_JSON_SCALARS = frozenset({str, int, bool, type(None)})
+
 
 def document(value: Any) -> Any:
     """Convert a message or state value to JSON types: dataclasses become objects, bytes hex, and tuples lists."""
-    if isinstance(value, str | int):  # the common case comes first, because the other checks are slow
+    kind = type(value)  # decoded data comes first, because the general checks are several times slower
+    if kind is dict:
+        return {key: item if type(item) in _JSON_SCALARS else document(item) for key, item in value.items()}
+    if kind is list:
+        return [item if type(item) in _JSON_SCALARS else document(item) for item in value]
+    if kind in _JSON_SCALARS:
         return value
     if isinstance(value, bytes):
         return value.hex()

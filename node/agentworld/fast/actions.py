@@ -42,7 +42,7 @@ class FastAction:
         """The id of the signed action. Encoding a plain list is several times faster than building the envelope."""
         header = [_SCHEMA_NUMBER, self.world_id, "", self.actor_id, self.action_kind]
         body = [self.payload_cbor, content_id(self.payload_cbor), self.nonce, self.timestamp_ms]
-        return content_id(encode_value([*header, *body, b"", self.public_key]))  # type: ignore[list-item]
+        return content_id(encode_value([*header, *body, b"", self.public_key]))
 
 
 AnyAction = FastAction | ActionEnvelope
