@@ -1,6 +1,6 @@
 """Give the actions and events of one block their sources of random numbers, and keep the counters in the state.
 
-``randomness`` defines the sources. Counters are written to the draft only after an action has been accepted or
+``modules.randomness`` defines the sources. Counters are written to the draft only after an action has been accepted or
 reverted, so a refusal does not undo them. The event ``nonces.used`` lists the new values for a replay of the journal.
 
 Modules are called ahead of time for later actions, so those actions need a source before their counters are known. The
