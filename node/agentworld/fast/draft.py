@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from agentworld_client.submit import Agent
+from agentworld_core.world.modules.randomness import MAX_COUNTERS, action_chance, current_count
 from agentworld_core.world.modules.state_records import RowRecord
 from agentworld_core.world.state import AgentRecord, DrawRecord, NonceWindow, Record, StateDraft
 from agentworld_core.world.tree import Entry, Tree
@@ -24,17 +25,34 @@ _MIN_CACHED_ROWS = 1024
 class Actor:
     """A registered agent's lowest usable nonce and its counters for random numbers, while they are not in the tree.
 
-    ``kind`` is that of its last action, and ``chance_prefix`` is that action's source of random numbers without the
-    count at its end.
+    ``count`` is the counter of the selected ``kind``. ``chance_prefix`` is the source of that kind's random numbers,
+    without the count at its end.
     """
 
-    __slots__ = ("agent", "chance_prefix", "counters", "kind", "next_nonce")
+    __slots__ = ("_counters", "_first_count", "agent", "chance_prefix", "count", "kind", "next_nonce")
 
     def __init__(self, agent: Agent, next_nonce: int, counters: dict[str, int]):
         self.agent = agent
         self.next_nonce = next_nonce
-        self.counters = counters
         self.kind, self.chance_prefix = "", b""
+        self.count = self._first_count = 0
+        self._counters = counters
+
+    def counters(self) -> dict[str, int]:
+        """Return all counters by name."""
+        if self.count != self._first_count:
+            self._counters[self.kind] = self.count
+        return self._counters
+
+    def select(self, kind: str, digest: bytes) -> bool:
+        """Select the counter of a kind. Return False if the agent has no room for another counter."""
+        counters = self.counters()
+        if kind not in counters and len(counters) >= MAX_COUNTERS:
+            return False
+        self.kind = kind
+        self.count = self._first_count = current_count(counters, kind)
+        self.chance_prefix = action_chance(digest, self.agent.actor_id, kind, 0).removesuffix(b"0\0")
+        return True
 
 
 class FastDraft(StateDraft):
@@ -139,8 +157,8 @@ class FastDraft(StateDraft):
         undo_log, self._undo_log = self._undo_log, None
         if actor.next_nonce:
             self.put(NonceWindow(actor.next_nonce), actor_id, actor.agent.signer.key_id)
-        if actor.counters:
-            self.put(DrawRecord(actor.counters), actor_id)
+        if counters := actor.counters():
+            self.put(DrawRecord(counters), actor_id)
         self._undo_log = undo_log
 
     def end_block(self) -> dict[bytes, bytes | None]:

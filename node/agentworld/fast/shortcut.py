@@ -43,7 +43,6 @@ from agentworld_core.world.modules.output import (
     RULE_DECISION,
     is_kernel_kind,
 )
-from agentworld_core.world.modules.randomness import MAX_COUNTERS, action_chance, current_count
 from agentworld_core.world.modules.sandbox import MAX_STATE_BYTES
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord, RowTotals
@@ -164,19 +163,12 @@ class Shortcut:
             actor = actors.get(actor_id)
             if (actor is None or actor.agent is not agent) and (actor := draft.hold(agent)) is None:
                 break
-            counters = actor.counters
-            count = counters.get(kind)
-            if count is None:
-                if len(counters) >= MAX_COUNTERS:
-                    break
-                count = current_count(counters, kind)
-            if nonce < actor.next_nonce:
+            if nonce < actor.next_nonce or (actor.kind != kind and not actor.select(kind, digest)):
                 break
+            count = actor.count
 
             now.clear()
             reading.last_row = ""
-            if actor.kind != kind:
-                actor.kind, actor.chance_prefix = kind, action_chance(digest, actor_id, kind, 0).removesuffix(b"0\0")
             script.chance = actor.chance_prefix + b"%d\0" % count
             script.draw = 0
             trigger.source, trigger.actor = action, actor_id
@@ -229,7 +221,7 @@ class Shortcut:
                     events += outcome.event_count
             outcomes.append(outcome)
             counts.append(count)
-            counters[kind] = count + 1
+            actor.count = count + 1
             actor.next_nonce = nonce + 1
         return events
 

@@ -15,6 +15,7 @@ from agentworld.fast.chain import _FastRun
 from agentworld.world import RuleFailed, RuleFailedWarning, RunDiffers, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
+from agentworld_core.world.modules.randomness import MAX_COUNTERS
 from tests.readme import code_block, code_blocks
 
 GUIDE = "docs/guides/fast-runs.md"
@@ -63,6 +64,11 @@ def remember(state, action):
 @on("shop.count")
 def count(state, action):
     return sum(number % 3 for number in range(200_000))
+
+
+@on("shop.roll.*")
+def roll(state, action):
+    return chance(1_000_000)
 
 
 @every_beat()
@@ -205,7 +211,14 @@ def test_step_beyond_the_limits_of_a_block_is_verified(world):
     assert world.verify().height > world.height == 2
 
 
-def test_kernel_has_no_budget_for_a_block(world):
+def test_agent_with_more_kinds_than_counters_draws_as_in_the_kernel(world):
+    ada = world.agent("ada")
+    world.step([ada.action(f"shop.roll.k{number}") for number in [*range(MAX_COUNTERS + 2), 0, MAX_COUNTERS]])
+    assert world.value("draws/ada")["counters"]["*"] == 3
+    assert world.verify().actions == MAX_COUNTERS + 5
+
+
+def test_each_action_gets_the_budget_of_a_whole_block(world):
     ada = world.agent("ada")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("agentworld.fast.shortcut.Shortcut._route_of", lambda *_: None)
