@@ -135,10 +135,10 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, bool], dict[str, bool], dict[str, dict[str, Any]]]:
         """Execute the agents' choices, and return the observations, rewards, terminations, truncations and infos.
 
-        The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. It
-        holds only the fields that a player may see: ``position``, ``first_event_id`` and ``event_count`` are 0, and the
-        error of a failed rule is hidden. An agent that has left the world or was removed is terminated, and keeps its
-        last observation.
+        The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. Unless
+        the subclass overrides ``observe``, it holds only the fields that a player may see: ``position``,
+        ``first_event_id`` and ``event_count`` are 0, and the error of a failed rule is hidden. An agent that has left
+        the world or was removed is terminated, and keeps its last observation.
         """
         names, previous_height = self.agents, self.world.height
         chosen = {name: action for name in names if (action := self.action(name, actions[name])) is not None}
@@ -146,8 +146,9 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
             [self._actors[name].action(kind, **payload) for name, (kind, payload) in chosen.items()], ms=self._step_ms
         )
         infos: dict[str, dict[str, Any]] = {name: {} for name in names}
+        observes_views = type(self).observe is WorldEnv.observe  # other subclasses decide themselves what is secret
         for name, receipt in zip(chosen, receipts, strict=True):
-            infos[name]["receipt"] = _as_player_sees(receipt)
+            infos[name]["receipt"] = _as_player_sees(receipt) if observes_views else receipt
         rewards = dict.fromkeys(names, 0.0) | dict(self.rewards(self.world.events(start=previous_height + 1)))
         has_left = {name: self.world.value(f"agent/{name}") is None for name in names}
         observations = self._observations = {

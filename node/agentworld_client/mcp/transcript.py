@@ -4,8 +4,8 @@ The texts are long and may be private, and every node would store them forever, 
 Instead, the agent periodically "seals" its transcript: it writes the line count and the hash of those lines into an
 object that it owns. The first line of the file names that object. The command line calls transcripts "records".
 
-A model with access to files may read its transcript, so the file holds only data that the agent may see. It names the
-world by its key scope, because the whole hash of the genesis seeds random numbers.
+The first line names the world by its key scope. It also has the hash of the genesis, unless the server has the role
+Player and therefore cannot know it.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from agentworld_client.audit.history import chain_at
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
+from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
 from agentworld_client.util.files import sync_file
@@ -34,6 +35,7 @@ from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.messages import Genesis
 from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE, SEAL_PREFIX
 
 StateReader = Callable[[str], Awaitable[Value]]
@@ -89,11 +91,11 @@ class Transcript:
             raise InvalidField(
                 "is locked by another process", field=str(self.path), remedy="stop that process first"
             ) from None
-        key_scope = (await self._agent.client.player_world())["key_scope"]
-        facts = {"agent": self._agent.id, "key_scope": key_scope, **facts}
+        world = _name_world(await identify_world(self._agent.client))
+        facts = {"agent": self._agent.id, **world, **facts}
         if self.path.stat().st_size:
             header = _read_header(self.path)
-            _check_world(self.path, header, key_scope)
+            _check_world(self.path, header, world)
             if header["agent"] != self._agent.id:
                 raise InvalidField(
                     "is the transcript of a different agent", field=str(self.path), value=header["agent"]
@@ -178,7 +180,7 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
     To verify several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
     header = _read_header(path)
-    _check_world(path, header, key_scope_of(genesis_hash(await client.genesis())))
+    _check_world(path, header, _name_world(await client.genesis()))
     read_state = read_state or await state_reader(client)
     sealed = _verify_seal(path, header, await read_state(f"object/{header['object']}"))
     if sealed is None:
@@ -221,8 +223,16 @@ def _read_header(path: Path) -> dict[str, Any]:
     return header
 
 
-def _check_world(path: Path, header: dict[str, Any], key_scope: str) -> None:
-    if header["key_scope"] != key_scope:
+def _name_world(world: Genesis | PlayerWorld) -> dict[str, str]:
+    """Return the fields of a transcript's first line that identify the world."""
+    if isinstance(world, PlayerWorld):
+        return {"key_scope": world.key_scope}
+    world_hash = genesis_hash(world)
+    return {"genesis_hash": world_hash, "key_scope": key_scope_of(world_hash)}
+
+
+def _check_world(path: Path, header: dict[str, Any], world: dict[str, str]) -> None:
+    if any(header.get(name, value) != value for name, value in world.items()):
         remedy = "use a separate directory for each world"
         raise WrongWorld("is a transcript from a different world", field=str(path), remedy=remedy)
 

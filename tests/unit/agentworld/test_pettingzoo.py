@@ -45,6 +45,7 @@ def test_one_step_is_one_block():
     assert env.world.height == height + 1
     assert (list(observations["bob"]), rewards) == ([3, 1], {"ada": 3.0, "bob": 0.0})
     assert infos["ada"]["receipt"].ok
+    assert infos["ada"]["receipt"].event_count > 0  # a subclass that overrides observe gets the whole receipt
     assert not infos["bob"]
     assert not any(over.values())
 

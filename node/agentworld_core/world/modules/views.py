@@ -76,4 +76,5 @@ def _parse_result(output: bytes) -> Value:
         raise CallFailed("invalid_output", "the output is not deterministic CBOR") from error
     if not isinstance(fields, dict) or fields.keys() != {"result"}:
         raise CallFailed("invalid_output", "the output of a view must be a map with only the key result")
-    return fields["result"]
+    result: Value = fields["result"]
+    return result

@@ -387,6 +387,7 @@ async def test_a_transcript_of_the_first_release_is_verified_and_continued(tmp_p
     async with playing(world, record=tmp_path):
         pass
     assert (await checked(world, path))["lines"] == 2
+    assert json.loads(path.read_text().splitlines()[1])["genesis_hash"] == header["genesis_hash"]
 
 
 async def test_the_released_watch_still_keeps_a_copy_of_the_world(create_world):
