@@ -128,7 +128,7 @@ async def test_no_tool_and_no_transcript_reveals_a_secret_or_a_hash(create_world
     assert "for your ears" in transcript
     assert not re.findall(r"hidden-\w+|987654|bob", transcript)
     own_actions = {line["action"]["id"] for line in map(json.loads, transcript.splitlines()) if "action" in line}
-    assert set(re.findall("[0-9a-f]{64}", transcript)) == own_actions
+    assert set(re.findall("[0-9a-f]{64}", transcript)) == own_actions | {genesis_hash(world._chain.genesis)}
 
 
 async def test_look_shows_the_whole_view_instead_of_the_state(create_world):
