@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from pathlib import Path
 from typing import Any
@@ -86,6 +87,16 @@ def test_the_thrown_number_follows_the_algorithm_in_the_guide(sandbox: WasmSandb
         drawn = (drawn ^ drawn >> 30) * 0xBF58476D1CE4E5B9 % 2**64
         drawn = (drawn ^ drawn >> 27) * 0x94D049BB133111EB % 2**64
         assert dice.beat(event_id)["emits"][0]["payload"]["number"] == 1 + (drawn ^ drawn >> 31) % 6
+
+
+def test_in_a_seeded_world_both_modules_use_the_stream_of_python_rules(sandbox: WasmSandbox) -> None:
+    dice = Dice(sandbox)
+    for size in range(40, 130):  # the padding of SHA-256 depends on the size
+        dice.bet("ada", 1)
+        source = bytes(range(size))
+        event = {"event_id": size, "kind": "step.beat", "payload": {}, "chance": source}
+        word = int.from_bytes(hashlib.sha256(source + b"/dice/0").digest()[:8], "big")
+        assert dice.call("event", event, module_id="dice")["emits"][0]["payload"]["number"] == 1 + word % 6
 
 
 @pytest.mark.parametrize("on", NOT_ON_A_DIE, ids=repr)
