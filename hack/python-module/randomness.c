@@ -134,9 +134,14 @@ static mp_obj_t *attribute_of_script(qstr name) {
 }
 __attribute__((noinline)) static void start_stream(void) {
   mp_obj_t source = *attribute_of_script(MP_QSTR_chance);
-  if (source == mp_const_none)
-    mp_raise_msg(&mp_type_RuntimeError, MP_ERROR_TEXT("there is no chance outside of a call, none in a view, "
-                                                      "and none in a world with rules 0"));
+  if (source == mp_const_none) {
+    mp_obj_t view = *attribute_of_script(MP_QSTR_view);
+    if (view != mp_const_none && *attribute_of_script(MP_QSTR_rule) == view)
+      mp_raise_msg(&mp_type_RuntimeError,
+                   MP_ERROR_TEXT("a view cannot draw random numbers; draw them in a rule, and store them"));
+    mp_raise_msg(&mp_type_RuntimeError,
+                 MP_ERROR_TEXT("there is no chance outside of a call, and none in a world with rules 0"));
+  }
   size_t size;
   const char *data = mp_obj_str_get_data(source, &size);
   start_hash(&prefix);

@@ -137,7 +137,9 @@ def _hash_block(script: agentworld.Script, index: int) -> tuple[int, ...]:
     global _prefix, _words
     if not index:
         if script.chance is None:
-            raise RuntimeError("there is no chance outside of a call, none in a view, and none in a world with rules 0")
+            if script.view is not None and script.rule is script.view:
+                raise RuntimeError("a view cannot draw random numbers; draw them in a rule, and store them")
+            raise RuntimeError("there is no chance outside of a call, and none in a world with rules 0")
         _prefix = script.chance + f"{script.cause}/{script.module_id}/".encode()
     block = _new_hash()
     block.update(_prefix + (b"%d" % index if index else b"0"))

@@ -73,7 +73,7 @@ def test_aliasing_rows_marks_the_table_list_as_incomplete():
 )
 def test_description_lists_every_table_or_marks_the_list_as_incomplete(call, tables, is_incomplete):
     source = RULE.format(imports='from agentworld import rows\nNETS = "nets"\nMARKET = "market"', call=call)
-    description = json.loads(scripts._build_description("lake", [source.encode()], {}))
+    description = json.loads(scripts._build_description("lake", [source.encode()], {}, {}))
     assert (description["rows"], "more_rows" in description) == (tables, is_incomplete)
 
 

@@ -131,3 +131,20 @@ def test_dict_is_moved_into_rows_in_batches():
         world.step(ms=1000)
         assert len(world.module_state("town")["players"]) == remaining
     assert len(world.rows("town", "players")) == 60
+
+
+def test_card_example_deals_different_cards():
+    world = World(save("cards.py", example(WRITING, "deal")), strict=True)
+    ada, _ = world.agents(["ada", "bob"])
+    ada.act("cards.deal")
+    hands = world.module_state("cards")["hands"]
+    assert len({*hands["ada"], *hands["bob"]}) == 10
+
+
+def test_commit_and_reveal_example_accepts_only_the_committed_move(capsys):
+    save("duel.py", example(WRITING, "reveal"))
+    namespace = {}
+    exec(example(WRITING, "seal"), namespace)
+    assert f"# {capsys.readouterr().out}" in WRITING
+    with pytest.raises(ActionNotTaken, match="not the move that you committed to"):
+        namespace["ada"].act("duel.reveal", move="scissors", salt=namespace["adas_salt"])

@@ -55,7 +55,7 @@ def test_a_view_returns_the_observation_of_the_actor(lake):
     ("actor", "error", "message"),
     [
         ("vandal", TypeError, "a view is read-only"),
-        ("gambler", RuntimeError, "none in a view"),
+        ("gambler", RuntimeError, "a view cannot draw"),
         ("glutton", AssertionError, "only in a world: output_too_large"),
         ("idler", AssertionError, 'only in a world: out_of_fuel: File "lake.py", line 19, in see'),
     ],

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import ast
 import json
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -32,7 +33,8 @@ FROZEN_PATHS = (
     "agentworld/migrations.py",
     "agentworld/tracebacks.py",
     "agentworld_sandbox/library/",
-    # The CPython counterpart of hack/python-module/rules.c. A rule must fail with the same text in both interpreters.
+    # The CPython counterparts of the C files in hack/python-module. A rule must fail with the same text in both.
+    "agentworld/randomness.py",
     "agentworld/values.py",
 )
 # For other paths, the errors whose texts are frozen.
@@ -103,6 +105,12 @@ def _frozen_texts(sources: Mapping[str, str]) -> set[str]:
     return texts
 
 
+def _texts_of_library_in_c() -> set[str]:
+    """Return the error texts of the part of the rule library that is written in C and has no CPython counterpart."""
+    source = (NODE.parent / "hack/python-module/ordering.c").read_text(encoding="utf-8")
+    return set(re.findall(r'MP_ERROR_TEXT\("([^"]*)"\)', source))
+
+
 def _texts_in(node: ast.AST, path: str, *, is_fragment: bool = False) -> Iterator[str]:
     """Yield the strings in a syntax tree that have a space, and the fragments of such strings, as in ``x or "none"``.
 
@@ -162,6 +170,7 @@ def _template_of(text: ast.expr) -> str:
 
 def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
     recorded, current = set(json.loads(RECORDED.read_text(encoding="utf-8"))), _frozen_texts(_read_sources(NODE))
+    current |= _texts_of_library_in_c()
     assert not recorded - current, (
         "These texts can be hashed into blocks, so nodes need them to replay existing worlds. Restore them, and do not "
         "remove them from texts.json. To change the wording, add a protocol version and keep the old text for the "
