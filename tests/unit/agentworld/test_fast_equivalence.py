@@ -38,13 +38,16 @@ def see(state, me):
     return [state.get("n"), items.get(me), len(piles), sorted(theirs)]
 """
 # Each statement can use ``state``, the agent ``me``, the number ``n`` and the list ``out``, which an action returns.
-COMMON = [
+ROW_CHANGES = [
     "items[me] = items.get(me, 0) + n",
     "items[key()] = chance(100)",
     "items.pop(key(), None)",
     "piles.setdefault(key(), []).append(n)",
     "piles[me] = (n, [True, None, b'x'], {'zz': 2**64 - 1, 'b': -2**63})[: chance(3)]",
     "if me in piles: piles[me].reverse()",
+]
+COMMON = [
+    *ROW_CHANGES,
     "out.append([list(row) for row in piles.get(me, []) if type(row) is dict])",
     "out.append([len(items), list(items.items()), list(piles.range('b', limit=2))])",
     "out.append([theirs.get(me), len(theirs), rows('late').get(me)])",
@@ -123,7 +126,7 @@ def create_script(rng, me, other):
     if rng.random() < 0.05:
         rules.append(OBSERVER)
     for number, (decorator, parameters, actor, amount) in enumerate(rules):
-        body = rng.choices(COMMON, k=rng.randint(1, 5))
+        body = rng.choices(ROW_CHANGES if rng.random() < 0.3 else COMMON, k=rng.randint(1, 5))
         for statement in rng.sample(RARE, rng.randint(0, 4)):
             body.insert(rng.randint(0, len(body)), f"if chance(12) == 1: {statement}")
         lines = [f"me, n, out = {actor}, {amount}, []", *body, "return out or None"]
@@ -145,7 +148,7 @@ def create_action(rng):
         ("nobody.listens", {}),
         ("agent.move", {"to": rng.choice([[n, -n], "far"])}),
         ("agent.leave", {}),
-        *[("agent.register", {"position": [n, 0]})] * 4,
+        ("agent.register", {"position": [n, 0]}),
         ("message.send", {"to": rng.choice(NAMES), "body": n}),
         (rng.choice(["object.create", "object.update"]), {"object_id": "lamp", "data": n}),
     ]
@@ -170,6 +173,9 @@ def state_of(world, height=None):
 
 def play(rng, fast, kernel, steps):
     for _ in range(steps):
+        if rng.random() < 0.3:  # the agents that have left come back
+            fast.agents(NAMES)
+            kernel.agents(NAMES)
         start, ms = kernel.height + 1, rng.choice([0, 0, 400, 2_500])
         choices = [create_action(rng) for _ in range(rng.randrange(12))]
         # A repeated action, and one that comes after a later one of its agent, have used nonces.
@@ -201,7 +207,8 @@ def test_random_scripts_and_actions_give_the_same_results_as_in_the_kernel(tmp_p
     paths = [tmp_path / f"{module}.py" for module in MODULES]
     for path, other in zip(paths, reversed(MODULES), strict=True):
         path.write_text(create_script(rng, path.stem, other))
-    first = World(paths[0], seed=seed)  # both scripts together are too large for one genesis
+    # A fast world has no fuel, so the kernel must have enough. Both scripts together may not fit into one genesis.
+    first = World(paths[0], seed=seed, fuel_limit=1_000_000_000)
     fast, kernel = first.fork("both", paths[1], fast=True), first.fork("both", paths[1])
     for world in (fast, kernel):
         world.agents(NAMES)
