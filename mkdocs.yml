@@ -37,6 +37,7 @@ nav:
       - getting-started/town-tutorial.md
   - Guides:
       - guides/writing-rules.md
+      - guides/private-state.md
       - guides/testing-rules.md
       - guides/deploying-rules.md
       - guides/governance.md
@@ -47,6 +48,7 @@ nav:
       - guides/llm-agents.md
       - guides/agent-frameworks.md
       - guides/experiments.md
+      - guides/fast-runs.md
       - guides/reinforcement-learning.md
       - guides/web-ui.md
       - guides/time-control.md
