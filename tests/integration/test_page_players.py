@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Iterator
@@ -100,7 +101,7 @@ async def node(process: ProtectedNode) -> ProtectedNode:
 @contextlib.asynccontextmanager
 async def browser(node: ProtectedNode, folder: Path) -> AsyncIterator[RecordingChromium]:
     assert node.policy.tls is not None
-    folder.mkdir()
+    await asyncio.to_thread(folder.mkdir)
     async with page(folder, RecordingChromium, Chromium.trust_option(node.policy.tls.chain)) as tab:
         assert isinstance(tab, RecordingChromium)
         yield tab

@@ -227,15 +227,11 @@ function createTable(name, open) {
   return { element, load };
 }
 
-/** Create the paragraphs of a docstring. Line breaks stay only before list items and indented lines. */
-const createParagraphs = (text) =>
-  text.split(/\n\s*\n/).map((paragraph) => el("p", {}, paragraph.replace(/\n(?![\s*-]|\d+\.)/g, " ")));
-
 function showRules(modules) {
   const renderAction = ([kind, { description = "" }]) => [el("dt", {}, kind), el("dd", {}, description)];
   const renderModule = ([id, { about, actions }]) => [
     el("h3", {}, id),
-    ...(typeof about === "string" ? createParagraphs(about) : []),
+    el("p", {}, about ?? ""),
     el("dl", {}, ...Object.entries(actions).flatMap(renderAction)),
   ];
   const parts = Object.entries(modules).flatMap(renderModule);
