@@ -7,6 +7,7 @@ code.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -49,10 +50,12 @@ def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3
 
 def _describe_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
     """Return the description that is embedded in a module's code, completed from its manifest."""
+    text = custom_section(code, DESCRIPTION) or b"{}"
     try:
-        declared = read_json(custom_section(code, DESCRIPTION) or b"{}", "description")
+        declared = read_json(text, "description")
     except InvalidField:  # governance has approved the module despite its malformed description
-        declared = {}
+        # Without this key, players would be shown the state that the view is meant to hide.
+        declared = {"view": True} if re.search(rb'"view"\s*:\s*true', text) else {}
     declared = declared if isinstance(declared, dict) else {}
     state, kinds = initial_state(code), action_kinds(module)
     actions = {kind: {"type": "object"} for kind in kinds} | {

@@ -266,7 +266,8 @@ class PlayerState:
             return {"rows": {agent_id: document(row)} if is_selected else {}, "more": False}
         rows: dict[str, Any] = {}
         for scanned, (key, value) in enumerate(self._scan(tables[table], prefix, after)):
-            if len(rows) == limit or scanned == MAX_SCANNED_ENTRIES:
+            # A page cannot end with the empty key, because that cursor selects the first page again.
+            if (len(rows) >= limit and after) or scanned == MAX_SCANNED_ENTRIES:
                 return {"rows": rows, "more": True, "after": after}
             if (row := self._visible_row(agent_id, table, key, value)) is not None:
                 rows[key] = document(row)
@@ -282,8 +283,8 @@ class PlayerState:
         return value
 
     def _is_private(self, name: str) -> bool:
-        module_id, _, table = name.partition(".")
-        private_tables = self._modules.get(module_id, {}).get("private_rows", []) if table else []
+        module_id, dot, table = name.partition(".")
+        private_tables = self._modules[module_id].get("private_rows", []) if dot else []
         return not isinstance(private_tables, list) or table in private_tables  # a malformed list hides everything
 
     def _find_agent(self, agent_id: str) -> AgentRecord | None:

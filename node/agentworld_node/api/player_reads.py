@@ -118,7 +118,7 @@ class PlayerReads:
                 step = players.rows(agent_id, table, prefix=prefix, after=position, limit=count)
                 found = step.pop("rows")
                 texts += [f"{_encode_json(key)}:{_encode_json(row)}" for key, row in found.items()]
-                is_full = len(texts) == limit or sum(map(len, texts)) > MAX_PAGE_BYTES
+                is_full = len(texts) >= limit or sum(map(len, texts)) > MAX_PAGE_BYTES
                 if is_full or not step["more"] or len(found) < count:
                     return f'{{"rows":{{{",".join(texts)}}},{_encode_json(step)[1:]}'.encode()
                 position = step["after"]

@@ -193,6 +193,33 @@ def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(templa
         template.fork("game", strict=True).agent("ada").act("vault.tell", to=recipients)
 
 
+def test_a_private_table_with_an_empty_name_is_private(tmp_path):
+    world = World(save(tmp_path, "vault", VAULT.replace('rows("hands"', 'rows(""')))
+    _, bob = world.agents(["ada", "bob"])
+    bob.act("vault.deal", player="bob", card="king")
+    assert player_state(world).rows("bob", "vault.")["rows"] == {"bob": "king"}
+    assert "king" not in everything_for(world, "ada")
+
+
+def test_a_view_hides_the_state_even_if_the_description_is_unreadable(tmp_path):
+    too_deep = f'@on("vault.nest")\ndef nest(state, action, items: {"list[" * 13}int{"]" * 13}):\n    pass\n'
+    world = World(save(tmp_path, "vault", VAULT + too_deep))
+    _, bob = world.agents(["ada", "bob"])
+    bob.act("vault.deal", player="bob", card="king")
+    view = player_state(world).view("ada")
+    assert (view["views"], view["states"], view["others"]) == ({"vault": {"hand": None, "hands": 1}}, {}, None)
+    assert "king" not in everything_for(world, "ada")
+
+
+def test_paging_gets_past_a_row_with_an_empty_key(vault):
+    for player in ("", "ada", "bob"):
+        vault.agent("dealer").act("vault.deal", player=player, card="ace")
+    state = player_state(vault)
+    first = state.rows("ada", "vault.scores", limit=1)
+    rest = state.rows("ada", "vault.scores", after=first["after"])
+    assert [*first["rows"], *rest["rows"]] == ["", "ada", "bob"]
+
+
 def test_a_private_table_must_be_declared_at_the_top_level(template):
     ada = template.fork("game", strict=True).agent("ada")
     assert ada.act("vault.declare", table="hands").results == {"vault": 0}
