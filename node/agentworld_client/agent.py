@@ -230,12 +230,7 @@ class ConnectedAgent:
 
     async def _read_mailbox_as_player(self) -> tuple[int, dict[str, Any]]:
         height = (await self.player.record())["height"]
-        page = await self.player.rows("mail")
-        waiting = dict(page["rows"])
-        while page["more"]:
-            page = await self.player.rows("mail", after=page["after"])
-            waiting |= page["rows"]
-        return height, waiting
+        return height, await self.player.mailbox()
 
     async def clear_mailbox(self, last: int) -> None:
         """Delete the messages up to sequence number ``last`` from the mailbox, if they are still there."""

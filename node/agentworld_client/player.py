@@ -17,6 +17,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import check_hash
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
+from agentworld_core.world.state import MAILBOX_LIMIT
 
 __all__ = ["PlayerClient"]
 
@@ -46,6 +47,15 @@ class PlayerClient:
         """
         query = {"table": table, "prefix": prefix, "after": after, "limit": str(limit)}
         return await self.client.player_request(self.agent, "rows", query)
+
+    async def mailbox(self) -> dict[str, Any]:
+        """Return all messages in the agent's mailbox, oldest first. The keys are their sequence numbers, as text."""
+        page = await self.rows("mail", limit=MAILBOX_LIMIT)
+        messages = dict(page["rows"])
+        while page["more"]:
+            page = await self.rows("mail", after=page["after"], limit=MAILBOX_LIMIT)
+            messages |= page["rows"]
+        return messages
 
     async def events(self, start: int, wait_s: float = 0) -> dict[str, Any]:
         """Return one page of the ``events`` that the agent may see, from the block at height ``start``.

@@ -18,7 +18,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.json_format import document
 from agentworld_client.mcp.quoting import describe_event, describe_rules, quoted, quoted_in_full
-from agentworld_client.mcp.reading import describe_failed_view, read_page
+from agentworld_client.mcp.reading import BUILT_IN_TABLES, EVENTS, describe_failed_view, read_page
 from agentworld_client.mcp.unread import Backlog, UnreadEvents, position_of
 from agentworld_client.player_requests import WRONG_KEY
 from agentworld_core.errors import AgentWorldError, NotFound
@@ -84,12 +84,12 @@ class Player:
         """Treat the events after a block, and the messages that are in the mailbox, as unread."""
         self._unread.next_height, self._unlisted_height = height + 1, height
         try:
-            mailbox = await self.me.player.rows("mail", limit=MAILBOX_LIMIT)
+            mailbox = await self.me.player.mailbox()
         except AgentWorldError as error:
             if is_unregistered(error) or error.reason == WRONG_KEY:  # registering explains that better
                 return
             raise
-        for key, mail in mailbox["rows"].items():
+        for key, mail in mailbox.items():
             self._received = int(key)
             payload = {**mail, "to": self.me.id, "sequence": self._received}
             self._unread.preload_message(Event(0, mail["tick"], MESSAGE_SENT, payload, ""))
@@ -174,7 +174,10 @@ class Player:
         """Describe each module's view or state, and the agent's own rows and resources."""
         lines = [f"{name}: {quoted_in_full(value)}" for name, value in view["views"].items()]
         lines += map(describe_failed_view, view["failed_views"])
-        lines += [f"{name}: {self._shorten(state, f'table={quoted(name)}')}" for name, state in view["states"].items()]
+        for name, state in view["states"].items():
+            is_shadowed = name in view["tables"] and name in BUILT_IN_TABLES  # `read` returns the table instead
+            text = quoted_in_full(state) if is_shadowed else self._shorten(state, f"table={quoted(name)}")
+            lines.append(f"{name}: {text}")
         for name, row in view["rows"].items():
             arguments = f"table={quoted_in_full(name)} and begins={quoted(self.me.id)}"
             lines.append(f"Your row in {name}: {self._shorten(row, arguments)}")
@@ -226,7 +229,8 @@ class Player:
         return next((tool for tool in ("look", "wait") if tool in self._watch.offered), None)
 
     def _history_hint(self) -> str:
-        return ' Call read with table="events" to read them.' if "read" in self._watch.offered else ""
+        is_readable = "read" in self._watch.offered and EVENTS not in self._watch.description["modules"]
+        return ' Call read with table="events" to read them.' if is_readable else ""
 
     async def wait(self, seconds: int = 20, involving_me: bool = False) -> str:
         """Wait up to ``seconds`` for news, and then return ``look``. With ``involving_me``, ignore public events."""

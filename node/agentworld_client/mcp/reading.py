@@ -15,6 +15,7 @@ from agentworld_client.visibility import table_names
 
 PAGE_ROWS = 8
 RULES, EVENTS = "rules", "events"
+BUILT_IN_TABLES = ("agents", "objects")
 
 
 def readable_names(description: Mapping[str, Any]) -> list[str]:
@@ -29,9 +30,15 @@ def describe_failed_view(module_id: str) -> str:
 
 
 async def read_page(me: ConnectedAgent, description: Mapping[str, Any], *, table: str, begins: str, after: str) -> str:
-    """Return one page of ``table``, which is one of ``readable_names``. A module's id takes precedence."""
-    if table in description["modules"]:
-        return _describe_module(await me.player.view(), table, begins=begins, after=after)
+    """Return one page of ``table``, which is one of ``readable_names``.
+
+    A module's id can equal another name. Readable built-in tables then take precedence over the module, and the module
+    over ``events``. The first page of a module named ``rules`` starts with the docstrings.
+    """
+    is_built_in_table = table in BUILT_IN_TABLES and table in table_names(description)
+    if table in description["modules"] and not is_built_in_table:
+        docstrings = describe_rules(description) if table == RULES and not (begins or after) else []
+        return "\n".join([*docstrings, _describe_module(await me.player.view(), table, begins=begins, after=after)])
     if table == RULES:
         return "\n".join(describe_rules(description)) or "The rules have no description."
     if table == EVENTS:

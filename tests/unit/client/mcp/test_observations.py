@@ -11,6 +11,7 @@ import pytest
 
 from agentworld.gateway import MemoryGateway
 from agentworld.world import World
+from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError
 from agentworld_client.mcp.legacy import Watch
 from agentworld_client.mcp.player import Player
@@ -22,7 +23,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api.player_reads import HistoryPruned
 from tests.unit.client.mcp.test_server import checked, playing
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.material import Material
+from tests.unit.node.running import PATIENCE, eventually, memory_world
 
 pytestmark = pytest.mark.real_time
 
@@ -177,6 +179,36 @@ async def test_unread_events_are_counted_and_shown_once_in_order_however_many_th
             pages.append(await call("read", table="events", begins="commons.said", after=after[1]))
         assert re.findall(r'"n(\d+)"', "".join(pages)) == expected
         assert "a block number" in await call("read", table="events", after="yesterday")
+
+
+async def test_a_mailbox_that_needs_several_pages_is_delivered_whole(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    monkeypatch.setattr("agentworld_node.api.player_reads.MAX_PAGE_BYTES", 1)
+    async with (
+        memory_world(Material(tmp_path, validators=("v0",))) as world,
+        connect(world.nodes["v0"].url, agents=["ada", "bob"]) as (ada, bob),
+    ):
+        await asyncio.gather(ada.register(), bob.register())
+        mail = [bob.agent.act("message.send", {"to": "ada", "body": f"n{number}"}) for number in range(20)]
+        await bob.client.submit(mail, wait=True)
+        await (watch := WorldWatch([ada])).start()
+        seen = await watch.players["ada"].look() + await watch.players["ada"].look()
+    assert re.findall(r'"n(\d+)"', seen) == [str(number) for number in range(20)]
+
+
+@pytest.mark.parametrize("module_id", ["agents", "objects", "rules", "events"])
+async def test_every_hint_works_if_a_module_has_the_name_of_a_built_in_table(tmp_path, module_id):
+    (tmp_path / f"{module_id}.py").write_text(COMMONS)
+    world, note = World([tmp_path / f"{module_id}.py"], native=True), "a long note " * 100
+    world.agent("bob").act("commons.note", key="first", text=note)
+    world.agent("bob").act("object.create", object_id="lamp", data=1)
+    async with playing(world) as call:
+        seen = await call("look")
+        assert note in (await call("read", table=module_id) if "shortened" in seen else seen)
+        assert '"bob": [0, 0]' in await call("read", table="agents")
+        assert '"lamp"' in await call("read", table="objects")
+        assert ABOUT in await call("read", table="rules")
+        assert ('table="events" to read them' in seen) == (module_id != "events")
 
 
 async def test_a_model_can_skip_to_the_latest_events(create_world):
