@@ -42,7 +42,8 @@ def batch_run(
 
         rows = batch_run(season, {"fish": [10, 20, 40]}, iterations=5, number_processes=4)
 
-    - ``parameters``: a list, tuple, set or range is swept, and any other value is passed to every run.
+    - ``parameters``: a list, tuple, set or range is swept, and any other value is passed to every run. To sweep
+      a NumPy array, pass ``array.tolist()``.
     - ``iterations``: each combination runs with the seeds 0 to ``iterations - 1``. A parameter named ``seed`` replaces
       these seeds, so each iteration then repeats the same run.
     - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not

@@ -54,8 +54,11 @@ class WorldAgent:
         return receipt
 
     def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
-        """Return a signed action without executing it. Pass the actions of many agents to ``World.step`` together."""
-        return self._agent.act(kind, payload)
+        """Return a signed action without executing it. Pass the actions of many agents to ``World.step`` together.
+
+        NumPy's integers, strings and arrays in the payload are converted to Python's.
+        """
+        return self._agent.act(kind, to_builtin(payload))
 
     def view(self) -> dict[str, Any]:
         """Return what this agent observes as a player, as ``World.view`` does."""
@@ -68,13 +71,31 @@ class FastWorldAgent(WorldAgent):
     def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
         agent = self._agent
         data = _encode_payload(payload) if payload else NO_PAYLOAD
+        if data is None:
+            data = _encode_payload(to_builtin(payload))
         if data is None or (kind not in _valid_kinds and not _check_kind(kind)):
-            return agent.act(kind, payload)  # this raises the usual error, or the kernel decides about the action
+            return super().action(kind, **payload)  # this raises the usual error, or leaves the decision to the kernel
         action = _create_object(FastAction)  # calling the class would take twice as long
         action.agent, action.action_kind, action.payload_cbor = agent, kind, data
         action.timestamp_ms, action.world_id = self._chain.state.time_ms, agent.world_id
         action.nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - signed actions use the same sequence
         return action  # type: ignore[return-value]
+
+
+def to_builtin(value: Any) -> Any:
+    """Return a value with its NumPy scalars and arrays replaced by Python's types, without importing NumPy."""
+    try:
+        return _convert_numpy(value)
+    except RecursionError:
+        return value  # the encoder reports a value that is nested too deeply or contains itself
+
+
+def _convert_numpy(value: Any) -> Any:
+    if type(value) is dict:
+        return {_convert_numpy(key): _convert_numpy(item) for key, item in value.items()}
+    if type(value) in (list, tuple):
+        return [_convert_numpy(item) for item in value]
+    return value.tolist() if type(value).__module__ == "numpy" and hasattr(value, "tolist") else value
 
 
 def _encode_payload(payload: dict[str, Value]) -> bytes | None:

@@ -16,9 +16,10 @@ from typing import Any
 
 from agentworld import Refused, Rows, Script
 from agentworld.fast.encoding import NESTING, read, write
-from agentworld.native import NativeScript, running
+from agentworld.native import NativeScript, read_local_imports, running
 from agentworld.values import Reading, alone, calls, kept
 from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
@@ -190,15 +191,23 @@ def encode_output(output: dict[str, Any], old_state: bytes) -> bytes:
 class FastSandbox:
     """A sandbox that runs scripts in this interpreter, and all other modules in ``engine``.
 
-    ``sources`` has the module id, the path and the source of each script, by the hash of its module.
+    ``sources`` has the module id, the path, the source and the local imports of each script, by the hash of its module.
+    Raises InvalidField if one of these imports has been edited since.
     """
 
-    def __init__(self, engine: Sandbox, sources: Mapping[str, tuple[str, Path, bytes]]):
+    def __init__(self, engine: Sandbox, sources: Mapping[str, tuple[str, Path, bytes, Mapping[str, bytes]]]):
         self._engine = engine
         self._sources = sources
-        self.scripts = {
-            artifact: ResidentScript(path, source, module_id) for artifact, (module_id, path, source) in sources.items()
-        }
+        self.scripts: dict[str, ResidentScript] = {}
+        for artifact, (module_id, path, source, imports) in sources.items():
+            # Python imports from the disk, so a fork or a copy would silently run other rules than its module has.
+            current = read_local_imports(path, source)
+            if edited := [name for name in imports if current.get(name) != imports[name]]:
+                raise InvalidField(
+                    f"{edited[0]}.py has changed since {path.name} was built, and a fast world would run the new code",
+                    remedy=f"to use the new code, pass {path.name} to fork(); otherwise undo the edit",
+                )
+            self.scripts[artifact] = ResidentScript(path, source, module_id)
         self.prepared: bytes | CallFailed | None = None
         """The outcome of the next call, if the rule has already run. Running it twice would repeat its ``print``."""
 
