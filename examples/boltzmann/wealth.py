@@ -1,5 +1,7 @@
 """Boltzmann wealth, with one action per agent: move to a neighboring cell, and give a coin to somebody there."""
 
+from functools import cache
+
 from agentworld import chance, choice, on, rows
 
 SIDE = 10
@@ -9,6 +11,7 @@ people = rows("people")  # agent -> {"cell": its cell, "wealth": its coins}
 cells = rows("cells")  # cell -> the agents in it
 
 
+@cache
 def neighbors(cell):
     """Return the cells around a cell. The cells are numbered row by row, and the grid has edges."""
     x, y = divmod(cell, SIDE)
