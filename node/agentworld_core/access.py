@@ -327,7 +327,7 @@ def _reader_required(client: Client) -> Unauthenticated | Unauthorized:
     """Build the error for a player on a route that shows the whole world. Clients then switch to the player API."""
     message = f"this request reads the whole world, but the role {client.role.value} can read only an agent's own view"
     if client.is_guest:
-        return Unauthorized(message, remedy="ask the host for the link to watch", reason=PLAYER_ROLE)
+        return Unauthorized(message, remedy="read your own view with `agentworld inspect view`", reason=PLAYER_ROLE)
     kind = Unauthorized if client.token_name else Unauthenticated
     return kind(message, remedy="set AGENTWORLD_TOKEN to a token with the role Read or Submit", reason=PLAYER_ROLE)
 

@@ -227,7 +227,9 @@ def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
     if qr_code:
         import segno
 
-        console.print('In a game with secrets, give players only the link "own view". The others show everything.')
+        console.print(
+            'In a game with secrets, give players only "own view". The other links and the code show everything.'
+        )
         rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
         console.print("Scan to play:")
         for upper, lower in zip(rows[1::2], rows[2::2], strict=True):

@@ -303,11 +303,16 @@ class TestClient:
     def test_the_command_line_submits_and_explains_that_it_cannot_read(self, node, monkeypatch):
         monkeypatch.setenv("AGENTWORLD_TOKEN", PLAYERS)
         monkeypatch.setenv("AGENTWORLD_GATEWAY", node.url)
-        submitted, followed = (
+        submitted, followed, viewed = (
             subprocess.run([*CLI, *words], capture_output=True, text=True, timeout=PATIENCE, check=False)
-            for words in (["submit", "--agent", "typist", "bids.seal", "amount=5"], ["follow"])
+            for words in (
+                ["submit", "--agent", "typist", "bids.seal", "amount=5"],
+                ["follow"],
+                ["inspect", "view", "typist"],
+            )
         )
         assert (submitted.returncode, submitted.stderr) == (0, "")
         assert "committed" in submitted.stdout
         assert followed.returncode == 1
+        assert (viewed.returncode, '{"mine": 5}' in viewed.stdout) == (0, True)
         assert "the role Player can read only an agent's own view" in " ".join(followed.stderr.split())

@@ -307,7 +307,7 @@ async def _open_session(
     """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
-        remedy = "start the development world over with --fresh, or keep its state with `agentworld fork`"
+        remedy = "pass --fresh to start over, or keep the development world's state with `agentworld fork`"
         check_genesis_options(genesis.parameters, seed, fuel_limit, remedy=remedy)
         dev_world_hint = "omit --gateway to use a development world"
         if world_dir_for_gateway(gateway) is None:
@@ -447,7 +447,7 @@ class _DevSession:
             return
         self._has_explained_fuel = True
         logs = f"{shlex.quote(str(world_dir))}/nodes/*/log"
-        message = f"to see the line: grep 'out of fuel' {logs}\nto start over with more fuel: --fresh --fuel-limit FUEL"
+        message = f"to see the line: grep 'out of fuel' {logs}\nfor more fuel: --fuel-limit FUEL --fresh to start over"
         console.print(message, style="dim", markup=False)
 
     def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:

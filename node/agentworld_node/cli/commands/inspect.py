@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from rich.markup import escape
 
+from agentworld_client import keys
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.events import Event
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.player import PlayerClient, PlayerWorld, find_player_key, identify_world
+from agentworld_client.submit import Agent
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ids import check_id
@@ -172,6 +177,12 @@ async def agent(
 @command(inspect_app)
 async def view(
     agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's ID.")],
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            "--key", "-k", metavar="FILE", help="The agent's key, for the role Player. Default: its stored key."
+        ),
+    ] = None,
     events_from: Annotated[
         int | None,
         typer.Option("--from", min=1, help="Also list the events that the agent could see from this height on."),
@@ -181,18 +192,21 @@ async def view(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Recompute the view that an agent had as a player.
+    """Show the view that an agent has, or had, as a player.
 
-    This runs the views of the world's modules on verified state. It needs an archive, a data directory or read access
-    to a node.
+    With an archive, a data directory or read access to a node, this recomputes the view from verified state. With the
+    role Player, it asks the gateway for the current view, and needs the agent's key.
 
     Examples:
         agentworld inspect view ada --source game.tar --height 12
         agentworld inspect view ada --source game.tar --from 1 -o json
     """
     check_id(agent_id, field="id")
-    async with _open_inspector(source or gateway, genesis_hash) as inspector:
-        document = await inspector.view(agent_id, new_sandbox(), height=height, events_from=events_from)
+    is_current = source is None and (height, events_from, genesis_hash) == (None, None, None)
+    document = await _fetch_own_view(gateway, agent_id, key) if is_current else {}
+    if not document:
+        async with _open_inspector(source or gateway, genesis_hash) as inspector:
+            document = await inspector.view(agent_id, new_sandbox(), height=height, events_from=events_from)
 
     def print_text() -> None:
         labels = {"views": "view of", "errors": "failed view of", "states": "state of", "rows": "own row in"}
@@ -273,6 +287,17 @@ async def segment(
 async def _open_inspector(location: str, genesis_hash: str | None) -> AsyncIterator[Inspector]:
     async with open_source(location) as source:
         yield await Inspector.open(source, trusted_genesis=genesis_hash)
+
+
+async def _fetch_own_view(gateway: str, agent_id: str, key: Path | None) -> dict[str, Any]:
+    """Return an agent's view as the gateway reports it to a player, or {} if this client may read the whole world."""
+    async with GatewayClient(gateway) as client:
+        world = await identify_world(client)
+        if not isinstance(world, PlayerWorld):
+            return {}
+        signer = await find_player_key(client, agent_id, world=world) if key is None else keys.load(key)
+        view = await PlayerClient(client, Agent(signer, world_id=world.world_id, actor_id=agent_id)).view()
+    return view | {"errors": dict.fromkeys(view["failed_views"], "the node's log has the error"), "proof": []}
 
 
 def _select_columns(items: list[dict[str, Any]], *names: str) -> list[list[object]]:

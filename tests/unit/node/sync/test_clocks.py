@@ -150,6 +150,8 @@ async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotA
     _, actions = registrations(1)
 
     class Client:
+        is_player = False
+
         async def submit(self, _actions: object, **_options: object) -> list[dict[str, str]]:
             return [{"action_id": actions[0].action_id, "status": "pooled"}]
 
