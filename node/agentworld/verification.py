@@ -18,17 +18,21 @@ from agentworld.fast.chain import FastChain
 from agentworld.fast.scripts import FastSandbox
 from agentworld.progress import progress_bar
 from agentworld_client.audit.export import ExportReport
+from agentworld_client.description import description_of
 from agentworld_client.events import module_state
 from agentworld_client.rule_failures import RuleFailure
+from agentworld_client.visibility import PlayerState
 from agentworld_core.codec import decode_value, encode_nested
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.ledger.fork_state import agent_keys_of
 from agentworld_core.messages import ActionEnvelope, Receipt, WorldEvent
 from agentworld_core.signing import Signer
 from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED, STEP_STARTED
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_EMITTED, MODULE_STATE_UPDATED
 from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.modules.views import MAX_VIEW_FUEL
 
 _COMPARED_PREFIXES = (b"modstate/", b"row/", b"rows/", b"agent/", b"left/", b"near/", b"object/", b"nonce/", b"draws/")
 _MAX_SHOWN_CHARACTERS = 200
@@ -96,6 +100,7 @@ def replay(run: MemoryChain, signer: Signer, engine: Sandbox | None, *, progress
                 raise _build_error(run, height, f"{place}, {difference}", failures)
     if difference := _compare_states(run, kernel):
         raise _build_error(run, run.state.height, difference, [])
+    _check_views(run, kernel)
     return kernel
 
 
@@ -155,6 +160,27 @@ def _compare_states(run: MemoryChain, kernel: MemoryChain) -> str:
                 values = [decode_value(side[key]) if key in side else None for side in (ours, theirs)]
                 return _describe(f"the state key {key.decode()}", *values)
     return ""
+
+
+def _check_views(run: MemoryChain, kernel: MemoryChain) -> None:
+    """Raise RunDiffers if an agent's current view differs. Views are in no block, so equal states do not prove this."""
+    description = description_of(kernel.state.tree)
+    if not any(module.get("view") for module in description["modules"].values()):
+        return
+    ours, theirs = (PlayerState.of(chain.state.tree, chain.state.sandbox, description) for chain in (run, kernel))
+    for agent_id in agent_keys_of(kernel.state.tree):
+        theirs.failures.clear()
+        our_views, their_views = (state.view(agent_id)["views"] for state in (ours, theirs))
+        if _is_same(our_views, their_views):
+            continue
+        difference = _describe(f"the view of {agent_id}", our_views, their_views)
+        failures = {module_id: text for module_id, text in theirs.failures.items() if module_id in our_views}
+        for module_id, text in failures.items():
+            difference += f"\nIn the kernel, the view of {module_id} fails with {text}"
+        error = _build_error(run, run.state.height, difference, [])
+        if any(text.startswith("out_of_fuel") for text in failures.values()):
+            error.remedy = f"a view has at most {MAX_VIEW_FUEL:_} fuel, which fuel_limit does not raise; do less in it"
+        raise error
 
 
 def _is_same(value: Any, other: Any) -> bool:

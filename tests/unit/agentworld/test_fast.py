@@ -252,6 +252,42 @@ def test_verify_compares_the_final_state(world):
         world.verify()
 
 
+GLANCE = """
+from agentworld import on, view
+
+WORK = 0
+bids = []
+
+
+@on("glance.bid")
+def bid(state, action):
+    bids.append(action.actor)
+
+
+@view
+def see(state, agent):
+    return {"bids": len(bids), "sum": sum(number % 3 for number in range(WORK))}
+"""
+
+
+def test_verify_compares_the_final_views(tmp_path):
+    (path := tmp_path / "glance.py").write_text(GLANCE)
+    world = World(path, fast=True)
+    ada = world.agent("ada")
+    assert world.verify().actions == 1
+    ada.act("glance.bid")
+    with pytest.raises(RunDiffers, match=r"view of ada at \['glance'\]\['bids'\] is 1 .* but 0 .*glance\.py: bids"):
+        world.verify()
+
+
+def test_verify_explains_that_a_view_needs_too_much_fuel(tmp_path):
+    (path := tmp_path / "glance.py").write_text(GLANCE)
+    world = World(path, fast=True, fuel_limit=2_000_000_000, WORK=200_000)
+    assert world.agent("ada").view()["failed_views"] == []
+    with pytest.raises(RunDiffers, match=r"(?s)view of ada.*out_of_fuel.*line 15.*fuel_limit does not raise"):
+        world.verify()
+
+
 def count_objects(world):
     """Count the objects that a world refers to, except for code and what that refers to."""
     seen, queue = set(), [world]
