@@ -1,4 +1,4 @@
-"""Load the code of active modules from the state into the sandbox."""
+"""Load the code of active modules from the state into the sandbox, and call it there."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from agentworld_core.errors import HashMismatch
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.module_table import open_table
-from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxFault
+from agentworld_core.world.modules.sandbox import CallResult, InvalidModule, ModuleCall, Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
+
+LOAD_ATTEMPTS = 8
 
 
 def warm_up(tree: Tree, sandbox: Sandbox) -> int:
@@ -21,6 +23,20 @@ def warm_up(tree: Tree, sandbox: Sandbox) -> int:
     for module in modules:
         load_module(tree, sandbox, module)
     return len(modules)
+
+
+def load_and_call(tree: Tree, sandbox: Sandbox, module: ModuleManifest, call: ModuleCall) -> CallResult:
+    """Load a module if necessary, and make a call of it. Raises CallFailed or SandboxFault.
+
+    The sandbox is shared and may evict the code between loading and calling, so both are retried.
+    """
+    for _ in range(LOAD_ATTEMPTS):
+        load_module(tree, sandbox, module)
+        try:
+            return sandbox.call(call)
+        except KeyError:
+            continue
+    raise SandboxFault("the sandbox lost the module's code after loading it", field="artifact", value=module.wasm_hash)
 
 
 def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import MalformedEncoding
-from agentworld_core.world.modules.loading import load_module
+from agentworld_core.world.modules.loading import load_and_call
 from agentworld_core.world.modules.manifest import POST_EVENT, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import Trigger, encode_input
-from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox, SandboxFault
+from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import StateDraft, read_meta
@@ -22,7 +22,6 @@ VIEW_EVENT = "module.view"
 MAX_VIEW_FUEL = SYSTEM_LIMITS.max_gas
 """The fuel limit of a view. A world's higher limit does not apply, because any player can ask for views."""
 MAX_VIEW_BYTES = 64 * 1024
-_LOAD_ATTEMPTS = 8
 
 
 def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: str) -> Value:
@@ -57,14 +56,7 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
         ),
         world=StateReader(StateDraft(tree)),
     )
-    for _ in range(_LOAD_ATTEMPTS):
-        load_module(tree, sandbox, module)
-        try:
-            output = sandbox.call(call).output
-        except KeyError:  # the sandbox is shared, and has evicted the code since it was loaded
-            continue
-        return _parse_result(output)
-    raise SandboxFault("the sandbox lost the module's code after loading it", field="artifact", value=module.wasm_hash)
+    return _parse_result(load_and_call(tree, sandbox, module, call).output)
 
 
 def _parse_result(output: bytes) -> Value:
