@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any
 
 from agentworld.chain import MemoryChain
+from agentworld.views import cached_description
 from agentworld_client.description import description_of
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
@@ -141,11 +142,13 @@ class MemoryGateway(GatewayClient):
         if route.startswith("actions/"):
             return self._own_receipt(requester, route.removeprefix("actions/"))
         if route == "agent":
-            return record_document(state.tree, requester, height=state.height, description=await self._description())
+            return record_document(
+                state.tree, requester, height=state.height, description=cached_description(state.tree)
+            )
         check_key(state.tree, requester)
         if route == "events":
             return await self._visible_events(requester.agent_id, int(query["from"]), wait_s)
-        players = self._player_state()
+        players = PlayerState.of(state.tree, state.sandbox, cached_description(state.tree))
         if route == "rows":
             if not 1 <= (limit := int(query["limit"])) <= MAX_ROWS:
                 raise InvalidField(f"must be an integer from 1 to {MAX_ROWS}", field="limit", value=limit)
@@ -155,9 +158,6 @@ class MemoryGateway(GatewayClient):
         for module_id, failure in players.failures.items():
             log.warning("the view of module %s failed for agent %s: %s", module_id, requester.agent_id, failure)
         return view
-
-    def _player_state(self) -> PlayerState:
-        return PlayerState.of(self._chain.state.tree, self._chain.state.sandbox)
 
     def _own_receipt(self, requester: Requester, action_id: str) -> dict[str, Any]:
         for bundle, _, receipts in reversed(self._chain.blocks):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from agentworld.chain import MemoryChain
@@ -11,19 +12,25 @@ from agentworld_client.visibility import PlayerState
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.views import VIEW_EVENT
+from agentworld_core.world.tree import Tree
 
 # A description is read from the code of all modules, which costs far more than a view.
 _descriptions: BoundedDict[ModuleTable | None, dict[str, Any]] = BoundedDict(max_size=16)
 
 
-def view_of(chain: MemoryChain, agent_id: str, height: int | None = None) -> dict[str, Any]:
-    """Return an agent's view after the block at ``height``, and report a view that fails like any other rule."""
-    tree = chain.state_at(height)
+def cached_description(tree: Tree) -> Mapping[str, Any]:
+    """Return the description of the world in a state. It is shared, so the caller must not change it."""
     table = open_table(tree)
     description = _descriptions.get(table)
     if description is None:
         description = _descriptions[table] = description_of(tree)
-    state = PlayerState.of(tree, chain.state.sandbox, description)
+    return description
+
+
+def view_of(chain: MemoryChain, agent_id: str, height: int | None = None) -> dict[str, Any]:
+    """Return an agent's view after the block at ``height``, and report a view that fails like any other rule."""
+    tree = chain.state_at(height)
+    state = PlayerState.of(tree, chain.state.sandbox, cached_description(tree))
     view = state.view(agent_id)
     failures = []
     for module_id, text in state.failures.items():
