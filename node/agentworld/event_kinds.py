@@ -16,17 +16,17 @@ from agentworld_core.world.modules.output import is_kernel_kind, kinds_of
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
-_BUILT_IN_ACTION_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), *GOVERNANCE_KINDS])
+BUILT_IN_ACTION_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), *GOVERNANCE_KINDS])
 
 
 def check_action_kinds(chain: MemoryChain, kinds: Set[str]) -> None:
     """Report each kind of action that neither the kernel nor a module handles."""
-    custom_kinds = kinds - _BUILT_IN_ACTION_KINDS
+    custom_kinds = kinds - BUILT_IN_ACTION_KINDS
     table = open_table(chain.state.tree) if custom_kinds else None
     for kind in sorted(custom_kinds):
         if table is None or not table.handles(kind):
             similar = difflib.get_close_matches(
-                kind, [*_BUILT_IN_ACTION_KINDS, *(table.action_kinds if table else ())], 1
+                kind, [*BUILT_IN_ACTION_KINDS, *(table.action_kinds if table else ())], 1
             )
             hint = f"did you mean {similar[0]}?" if similar else "check the name in the @on() decorator of the rules"
             chain.reporter.report_unknown_name(f"no module handles the action {kind}; {hint}")

@@ -20,7 +20,7 @@ from agentworld_client.events import actors_of, module_state
 from agentworld_client.json_format import document
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import NotFound
-from agentworld_core.world.actions import SEAL_PREFIX
+from agentworld_core.world.actions import SEAL_PREFIX, is_about_seal
 from agentworld_core.world.modules.apply import MODULE_EMITTED
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import CallFailed, Sandbox, SandboxMissing
@@ -109,7 +109,7 @@ def visible_events(block: Mapping[str, Any], agent_id: str) -> list[dict[str, An
     return visible
 
 
-def _visible_payload(kind: str, payload: Mapping[str, Any], agent_id: str) -> dict[str, Any] | None:
+def _visible_payload(kind: str, payload: dict[str, Any], agent_id: str) -> dict[str, Any] | None:
     """Return the part of an event's payload that an agent may see, or None if the event is hidden from the agent."""
     if kind == MODULE_EMITTED:
         audience = audience_of(payload["payload"])
@@ -118,7 +118,7 @@ def _visible_payload(kind: str, payload: Mapping[str, Any], agent_id: str) -> di
         return {name: payload[name] for name in ("module_id", "kind", "payload")}
     if not any(payload.get(name) == agent_id for name in _OWNER_FIELDS.get(kind, ())):
         return None
-    if str(payload.get("object_id")).startswith(SEAL_PREFIX):
+    if is_about_seal(kind, payload):
         return None
     if kind == "action.rejected":
         return {**payload, "reason": _HIDDEN_REASONS.get(payload["code"], payload["reason"])}

@@ -14,6 +14,7 @@ from typing import Any
 
 import agentworld
 from agentworld import Action, Refused, _MissingField
+from agentworld.event_kinds import BUILT_IN_ACTION_KINDS
 from agentworld.fast.actions import NO_PAYLOAD, FastAction
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, read, write
@@ -23,7 +24,6 @@ from agentworld.values import Reading, alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
 from agentworld_core.ids import is_kind
-from agentworld_core.world.actions import payload_schemas_for
 from agentworld_core.world.events import ACTION_REJECTED
 from agentworld_core.world.modules.apply import (
     ACTION_TAKEN,
@@ -32,7 +32,6 @@ from agentworld_core.world.modules.apply import (
     MODULE_STATE_UPDATED,
     change_rows,
 )
-from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, PRE_ACTION, ModuleManifest
 from agentworld_core.world.modules.module_table import ModuleTable
 from agentworld_core.world.modules.output import (
@@ -46,9 +45,7 @@ from agentworld_core.world.modules.output import (
 from agentworld_core.world.modules.sandbox import MAX_STATE_BYTES
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord, RowTotals
-from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
-_BUILT_IN_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), *GOVERNANCE_KINDS])
 _OWN_EVENTS = (ACTION_TAKEN, ACTION_REJECTED, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED)
 _EMPTY_STATE = encode_value({})
 # Together with the largest state and result, these stay below the 256 KiB of a script's output.
@@ -314,7 +311,7 @@ class Shortcut:
 
     def _find_route(self, kind: str) -> _Route | None:
         table = self._table
-        if self._is_observed or kind in _BUILT_IN_KINDS or not table.handles(kind):
+        if self._is_observed or kind in BUILT_IN_ACTION_KINDS or not table.handles(kind):
             return None
         subscribers = table.subscribers_of(POST_ACTION, (kind,))
         if len(subscribers) != 1 or table.subscribers_of(PRE_ACTION, (kind,)):

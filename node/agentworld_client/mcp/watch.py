@@ -15,13 +15,11 @@ from agentworld_client.mcp.player import READ_ONLY_TOOLS, SECONDS_PER_CHECK, Pla
 from agentworld_client.player_requests import WRONG_KEY
 from agentworld_client.transport import MAX_BACKOFF_SECONDS
 from agentworld_core.errors import AgentWorldError, Unsupported, WrongWorld
-from agentworld_core.world.state import MAILBOX_EVICTION, AgentCount, start_positions
+from agentworld_core.world.state import MAILBOX_EVICTION, ROWS, AgentCount, start_positions
 
 log = logging.getLogger(__name__)
 
 _LONG_POLL_SECONDS = 20
-_SPREAD_POSITIONS = 3
-"""The first protocol version in which new agents start at different positions."""
 
 
 class WorldWatch:
@@ -76,7 +74,7 @@ class WorldWatch:
             if error.reason != WRONG_KEY:
                 raise
             return repeat((0, 0))  # registering explains the error better
-        if record["rules"] < _SPREAD_POSITIONS:
+        if record["rules"] < ROWS:  # older worlds do not count their agents, so all start at the origin
             return repeat((0, 0))
         return dropwhile(lambda spot: [*spot] != record["start_position"], start_positions(AgentCount(), 0, 0))
 
