@@ -20,7 +20,7 @@ def neighbors(cell):
 
 @every_beat()
 def step(state):
-    """Move each agent to a neighboring cell, where it gives a coin to somebody else."""
+    """Move each agent to a neighboring cell, where it gives a coin to another agent."""
     if not state["cell"]:  # only a rule can draw random numbers, so the first step places the agents
         state["cell"] = [chance(SIDE * SIDE) - 1 for _ in range(AGENTS)]
         state["wealth"] = [1] * AGENTS

@@ -1,4 +1,4 @@
-"""Boltzmann wealth, with one action per agent: move to a neighboring cell, and give a coin to somebody there."""
+"""Boltzmann wealth, with one action per agent: move to a neighboring cell, and give a coin to an agent there."""
 
 from functools import cache
 
@@ -28,7 +28,7 @@ def arrive(state, action):
 
 @on("wealth.step")
 def step(state, action):
-    """Move to a neighboring cell, and give a coin to somebody there."""
+    """Move to a neighboring cell, and give a coin to an agent there."""
     me = people[action.actor]
     cells[str(me["cell"])].remove(action.actor)
     me["cell"] = choice(neighbors(me["cell"]))

@@ -50,7 +50,7 @@ def batch_run(
       in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
       are the same.
-    - ``progress``: show a bar that counts the finished runs, as ``progress_bar`` does.
+    - ``progress``: show a progress bar with the number of finished runs. See ``progress_bar``.
 
     Each row includes its run's seed and parameters. If a result has the same name as one of these but a different
     value, the hidden column is added with the prefix ``run_``.
