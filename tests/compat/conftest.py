@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
 import subprocess
@@ -18,6 +19,9 @@ RELEASE = Path(__file__).parent / "release-1"
 """The files of commit 3de7398, which wrote data directory format 1."""
 RELEASE_2 = Path(__file__).parent / "release-2"
 """The files of commit 25bdcd97, which wrote data directory format 2."""
+RELEASE_3 = Path(__file__).parent / "release-3"
+"""The files of commit 2b9dc5dc, version 0.2.0, which added protocol version 4, WorldModules and tokens."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3)
 
 
 @dataclass(frozen=True)
@@ -32,7 +36,7 @@ class ReleasedWorld:
     gateway: str
 
 
-@pytest.fixture(scope="session", params=[RELEASE, RELEASE_2], ids=lambda directory: directory.name)
+@pytest.fixture(scope="session", params=RELEASES, ids=lambda directory: directory.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Return the directory with the files of each release in turn."""
     return request.param
@@ -50,10 +54,16 @@ def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReleasedWorld]:
     """Start a copy of the release's world with the current code."""
     folder = Path(shutil.copytree(stopped, tmp_path_factory.mktemp("relic") / "world", symlinks=True))
-    command = [sys.executable, "-m", "agentworld_node"]
-    subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach"], check=True, timeout=300)
-    try:
-        gateway = json.loads((folder / "supervisor.json").read_text())["gateway"]
+    with started(folder) as gateway:
         yield ReleasedWorld(folder, stopped / "nodes" / "relic-0" / "data", gateway)
+
+
+@contextlib.contextmanager
+def started(folder: Path) -> Iterator[str]:
+    """Run the world in a world directory until the context exits, and yield the URL of its gateway."""
+    command = [sys.executable, "-m", "agentworld_node"]
+    try:
+        subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach"], check=True, timeout=300)
+        yield json.loads((folder / "supervisor.json").read_text())["gateway"]
     finally:
         subprocess.run([*command, "down", "--data", folder], check=True, timeout=300)

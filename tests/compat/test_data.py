@@ -21,7 +21,7 @@ from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
-from tests.compat.conftest import RELEASE, RELEASE_2, ReleasedWorld
+from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, ReleasedWorld
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -29,6 +29,7 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 STATE_ROOTS = {
     RELEASE: "5e245fd7f8407662bd5d4bd712f6d72fc6e153d721a5e13a7966f8127ea07261",
     RELEASE_2: "6f56b2fd80cbde8976511a483acef348f62cc702316fdfdd7daa2d231f08d6e2",
+    RELEASE_3: "172312188b2670c2e3e8c2174c072e2737eb7aa868c7368bb109aba74ca5feb3",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -65,20 +66,22 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
 
 
 @pytest.mark.parametrize(
-    ("name", "state_root"),
+    ("archive", "state_root"),
     [
-        ("denied.tar", "e00bb3defdaa9f6ff4d77a4c040ec70e7162a5257d68ba640d0ec9192e237de4"),
-        ("rules.tar.xz", "7a66df81de2cf3ec426ca61c17c51103c609c1bda21163682f3baa1cc7e8f2a6"),
+        (RELEASE_2 / "denied.tar", "e00bb3defdaa9f6ff4d77a4c040ec70e7162a5257d68ba640d0ec9192e237de4"),
+        (RELEASE_2 / "rules.tar.xz", "7a66df81de2cf3ec426ca61c17c51103c609c1bda21163682f3baa1cc7e8f2a6"),
+        (RELEASE_3 / "denied.tar", "3816b8836ae206072c301e61d332bd8b1d25716c91fe12024347b2ca2f1aa88e"),
+        (RELEASE_3 / "rules.tar.xz", "4b7245d7fc84624e24662623bbafa29aa8cece913653237d1b776c8f9cd025b1"),
     ],
-    ids=["webassembly", "python"],
+    ids=["3-webassembly", "3-python", "4-webassembly", "4-python"],
 )
-async def test_modules_of_protocol_version_3_replay_to_the_same_root(
-    name: str, state_root: str, tmp_path: Path
+async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
+    archive: Path, state_root: str, tmp_path: Path
 ) -> None:
-    archive = RELEASE_2 / name
     if archive.suffix == ".xz":
-        archive = tmp_path / archive.stem
-        archive.write_bytes(lzma.decompress((RELEASE_2 / name).read_bytes()))
+        with lzma.open(archive) as packed:
+            archive = tmp_path / archive.stem
+            archive.write_bytes(packed.read())
     source = ArchiveSource(archive)
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
     assert (await verifier.verify(source)).state_root == state_root

@@ -12,7 +12,7 @@ import yaml
 
 from agentworld_node.supervisor.manifests import read_manifests
 from tests.archives import extract
-from tests.compat.conftest import RELEASE, RELEASE_2
+from tests.compat.conftest import RELEASE, RELEASES
 
 ROOT = Path(__file__).parents[2]
 CHART = "charts/agent-world"
@@ -62,15 +62,16 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("example", ["quickstart", "kubernetes/world.yaml", "kubernetes/world-full.yaml"])
-@pytest.mark.parametrize("release", [RELEASE, RELEASE_2], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("release", RELEASES, ids=lambda directory: directory.name)
 def test_released_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
     assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).manifests
 
 
-@pytest.mark.parametrize("kind", ["world", "validator", "membershipkey"])
+@pytest.mark.parametrize("kind", ["world", "validator", "membershipkey", "worldmodule"])
 def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Path, kind: str) -> None:
     now = yaml.safe_load((ROOT / "crds" / f"{kind}.yaml").read_text())
-    for release, accepted in ((released, SINCE_THE_FIRST), (newest, ())):
+    releases = [(newest, ())] if kind == "worldmodule" else [(released, SINCE_THE_FIRST), (newest, ())]
+    for release, accepted in releases:
         before = yaml.safe_load((release / "crds" / f"{kind}.yaml").read_text())
         assert now["spec"]["names"] == before["spec"]["names"]
         for old in before["spec"]["versions"]:
