@@ -10,8 +10,10 @@ BIN := $(VENV)/bin
 PASSED_TESTS := build/passed-tests.txt
 # The record of a `make test` that has run already. With it, `make test-all` runs only the remaining tests.
 SKIP_PASSED ?=
+# Each target records the wall and CPU time of its tests here.
+TIMES = build/test-times/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
-PYTEST := $(BIN)/python -m pytest $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
+PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
 CLUSTER := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the development environment if it exists.
@@ -56,7 +58,7 @@ demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLU
 .PHONY: test
 test: setup kubernetes-tools ## The quick tests of all parts; needs only Python
 	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed=$(PASSED_TESTS) \
-	  --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
+	  --record-times=$(TIMES) --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
 	@echo 'Slow tests and tests that need a cluster were left out. `make test-all` runs them too.'
 
 .PHONY: test-all

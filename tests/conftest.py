@@ -15,7 +15,7 @@ import pytest
 
 from agentworld_core import native
 
-pytest_plugins = ["tests.passed_tests", "tests.text_snapshots"]
+pytest_plugins = ["tests.passed_tests", "tests.text_snapshots", "tests.times"]
 
 TESTS = Path(__file__).parent
 

@@ -1,0 +1,123 @@
+"""A pytest plugin that records the wall and CPU time of every test, and a report of the most expensive files.
+
+``--record-times=FILE`` writes one row per test. ``python -m tests.times FILE...`` prints the report.
+
+A test's time includes its fixtures, so the first test that uses a shared fixture pays for it. CPU time covers the
+pytest process and the subprocesses that ended during the test. It leaves out detached worlds and the pods of a cluster,
+which show only in the wall time.
+"""
+
+from __future__ import annotations
+
+import csv
+import resource
+import sys
+from collections import defaultdict
+from collections.abc import Generator, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+REPORTED_FILES = 20
+
+
+@dataclass
+class Cost:
+    """The seconds that one test, or all tests of a file, took."""
+
+    wall: float = 0.0
+    cpu: float = 0.0
+    call_cpu: float = 0.0
+    """The part of ``cpu`` that was spent outside fixtures."""
+
+
+def cpu_seconds() -> float:
+    usages = (resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN))
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.getgroup("test times").addoption(
+        "--record-times", type=Path, metavar="FILE", help="write the wall and CPU time of each test to FILE"
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    # With pytest-xdist the controller receives the reports of all workers.
+    if (path := config.getoption("--record-times")) and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Recorder(path))
+
+
+def pytest_runtest_logstart() -> None:
+    _meter.restart()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    report.cpu_seconds = _meter.restart()  # pytest-xdist sends additional attributes along with the report
+    return report
+
+
+class _Meter:
+    def __init__(self) -> None:
+        self._started = cpu_seconds()
+
+    def restart(self) -> float:
+        """Return the CPU seconds since the previous call."""
+        previous, self._started = self._started, cpu_seconds()
+        return self._started - previous
+
+
+_meter = _Meter()
+
+
+class Recorder:
+    """Add up the setup, call and teardown of each test, and write the sums when the run ends."""
+
+    def __init__(self, path: Path):
+        self._path = path
+        self._costs: defaultdict[str, Cost] = defaultdict(Cost)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.unlink(missing_ok=True)  # an interrupted run must not leave the times of an earlier one
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        cost = self._costs[report.nodeid]
+        cpu = getattr(report, "cpu_seconds", 0.0)  # the report about a crashed worker has none
+        cost.wall += report.duration
+        cost.cpu += cpu
+        if report.when == "call":
+            cost.call_cpu = cpu
+
+    def pytest_sessionfinish(self) -> None:
+        with self._path.open("w", encoding="utf-8", newline="") as file:
+            writer = csv.writer(file, delimiter="\t", lineterminator="\n")
+            writer.writerow(["wall", "cpu", "call_cpu", "test"])
+            for test_id, cost in self._costs.items():
+                writer.writerow([f"{cost.wall:.3f}", f"{cost.cpu:.3f}", f"{cost.call_cpu:.3f}", test_id])
+
+
+def read_costs(path: Path) -> dict[str, Cost]:
+    with path.open(encoding="utf-8", newline="") as file:
+        rows = csv.DictReader(file, delimiter="\t")
+        return {row["test"]: Cost(float(row["wall"]), float(row["cpu"]), float(row["call_cpu"])) for row in rows}
+
+
+def format_report(paths: Iterable[Path]) -> str:
+    """Return a table of the test files with the longest wall time, summed over all given records."""
+    files: defaultdict[str, list[Cost]] = defaultdict(list)
+    for path in paths:
+        for test_id, cost in read_costs(path).items():
+            files[test_id.partition("::")[0]].append(cost)
+    ranked = sorted(files.items(), key=lambda item: -sum(cost.wall for cost in item[1]))
+    total = (f"all {len(files)} files", [cost for costs in files.values() for cost in costs])
+    lines = [f"{'wall s':>7} {'CPU s':>7} {'tests':>6}  most expensive files"]
+    for name, costs in [*ranked[:REPORTED_FILES], total]:
+        wall, cpu = sum(cost.wall for cost in costs), sum(cost.cpu for cost in costs)
+        lines.append(f"{wall:7.0f} {cpu:7.0f} {len(costs):6}  {name}")
+    return "\n".join(lines)
+
+
+if __name__ == "__main__":
+    print(format_report(map(Path, sys.argv[1:])))
