@@ -13,7 +13,7 @@ from typing import Any
 import typer
 
 from agentworld_node.cli.app import EXIT_CODES, app
-from agentworld_node.cli.kubectl_commands import plugin
+from agentworld_node.cli.kubectl.commands import plugin
 from agentworld_node.cli.registry import ALIASES, MODULES, SECTIONS
 from reference.markdown import table
 

@@ -211,7 +211,7 @@ def _commands() -> Forms:
     from agentworld_node.cli import app
 
     yield from _flags("agentworld", typer.main.get_command(app.app))
-    if plugin := getattr(sys.modules.get("agentworld_node.cli.kubectl_commands"), "plugin", None):
+    if plugin := getattr(sys.modules.get("agentworld_node.cli.kubectl.commands"), "plugin", None):
         yield from _flags("kubectl agentworld", typer.main.get_command(plugin))
 
 

@@ -66,6 +66,6 @@ def _main(name: str) -> None:
     if name == "agentworld":
         run()
     else:
-        from agentworld_node.cli.kubectl_commands import plugin
+        from agentworld_node.cli.kubectl.commands import plugin
 
         run(plugin)

@@ -10,12 +10,12 @@ from agentworld_control import conditions as reasons
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, module_conditions, module_fields
 from agentworld_core.manifests.statuses import WorldModuleStatus
-from agentworld_operator.plan.kstatus import Progress, status_with_progress
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import NORMAL, WARNING, EventRecord, condition_of
 from agentworld_operator.reconcile.report import write_status
 from agentworld_operator.resources.objects import Object
 from agentworld_operator.resources.status import base_status, fit_to_schema, without_empty
+from agentworld_operator.status.kstatus import Progress, status_with_progress
 
 _ANNOUNCED_REASONS = (reasons.ACTIVE, reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING)
 _REASONS_WITH_GRACE = (reasons.WORLD_MISSING, reasons.SOURCE_MISSING, reasons.RECONCILE_FAILED)

@@ -20,7 +20,6 @@ from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, To
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.plan.observation import NodeObservation
-from agentworld_operator.plan.status import orphaned_status
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
@@ -40,6 +39,7 @@ from agentworld_operator.resources.objects import (
     uid_of,
 )
 from agentworld_operator.resources.status import merge_patch
+from agentworld_operator.status.world import orphaned_status
 
 log = logging.getLogger(__name__)
 

@@ -28,11 +28,11 @@ from agentworld_core.ordering.lease import LeaseWrite, lease_spec, parse_lease_r
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
-from agentworld_operator.plan.alert_status import latest_replay
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MANAGER, Object
+from agentworld_operator.status.alerts import latest_replay
 
 log = logging.getLogger(__name__)
 

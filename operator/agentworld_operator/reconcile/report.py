@@ -18,17 +18,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.key_status import key_status
 from agentworld_operator.plan.keys import read_private_key
-from agentworld_operator.plan.kstatus import grace_end_ms
-from agentworld_operator.plan.status import (
-    failed_status,
-    invalid_status,
-    outdated_status,
-    validator_status,
-    world_status,
-)
 from agentworld_operator.reconcile.context import ApiSnapshot, Context
 from agentworld_operator.reconcile.events import (
     EventRecord,
@@ -42,6 +32,16 @@ from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
+from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.keys import key_status
+from agentworld_operator.status.kstatus import grace_end_ms
+from agentworld_operator.status.world import (
+    failed_status,
+    invalid_status,
+    outdated_status,
+    validator_status,
+    world_status,
+)
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,6 @@ from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Equivocation
-from agentworld_operator.plan.alert_status import dead_letter_counts, redelivery_rows
-from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.access import AccessResult
@@ -21,6 +19,8 @@ from agentworld_operator.reconcile.rollout import RolloutResult
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.transfer import TransferResult
 from agentworld_operator.reconcile.workloads import WorkloadResult
+from agentworld_operator.status.alerts import dead_letter_counts, redelivery_rows
+from agentworld_operator.status.facts import WorldFacts
 
 
 @dataclass(frozen=True, kw_only=True)

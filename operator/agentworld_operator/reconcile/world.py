@@ -35,7 +35,6 @@ from collections.abc import Mapping
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
-from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
 from agentworld_operator.plan.services import with_addresses
@@ -81,6 +80,7 @@ from agentworld_operator.reconcile.transfer import reconcile_transfer
 from agentworld_operator.reconcile.workloads import ensure_implied_resources, ensure_workloads
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of
+from agentworld_operator.status.facts import WorldFacts
 
 FOLLOW_UP_SECONDS = 1.0
 """The requeue delay after a change that the nodes must react to. It is also the shortest delay."""

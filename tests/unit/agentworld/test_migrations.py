@@ -12,7 +12,7 @@ from agentworld.testing import call
 from agentworld.world import RuleFailed, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.leftovers import find_unused_tables
+from agentworld_node.cli.dev.leftovers import find_unused_tables
 from agentworld_node.module_files import ModuleFile
 from agentworld_sandbox.scripts import build_script
 

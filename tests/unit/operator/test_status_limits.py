@@ -9,11 +9,11 @@ from agentworld_control.membership import MembershipResult
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation
 from agentworld_core.planning.topology import plan_world
-from agentworld_operator.plan.alert_status import redelivery_rows
-from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.observation import ClusterObservation, LeaseHolder
-from agentworld_operator.plan.status import world_status
 from agentworld_operator.resources.objects import to_base64
+from agentworld_operator.status.alerts import redelivery_rows
+from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.world import world_status
 from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest, world
 

@@ -11,16 +11,16 @@ import typer
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.apply_results import applied_answer
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
-from agentworld_node.cli.world_choice import (
+from agentworld_node.cli.local.apply_results import applied_answer
+from agentworld_node.cli.local.world_choice import (
     check_project,
     choose_from_manifests,
     default_manifest_files,
     store_access_secrets,
     store_secrets,
 )
+from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import ApplyResult
 from agentworld_node.supervisor.lockfile import running_supervisor

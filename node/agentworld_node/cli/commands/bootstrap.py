@@ -22,12 +22,12 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.card_files import load_card
 from agentworld_node.cli.commands.up import up
-from agentworld_node.cli.draft_files import write_prepared_draft
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
-from agentworld_node.cli.local_party import empty_world_manifest, open_party
+from agentworld_node.cli.governance.card_files import load_card
+from agentworld_node.cli.governance.draft_files import write_prepared_draft
+from agentworld_node.cli.governance.founding import check_founder, create_wait_reporter, print_genesis, print_note
+from agentworld_node.cli.governance.local_party import empty_world_manifest, open_party
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.options import CardArgument, Data, Detach, OutputOption, Port, Threshold
 from agentworld_node.supervisor.genesis_modules import load_genesis_modules

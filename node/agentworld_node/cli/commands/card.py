@@ -10,9 +10,9 @@ from agentworld_core.membership.addresses import is_loopback
 from agentworld_core.membership.parties import address_of
 from agentworld_core.membership.party_cards import Card
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.card_files import write_card
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.local_party import open_party
+from agentworld_node.cli.governance.card_files import write_card
+from agentworld_node.cli.governance.local_party import open_party
 from agentworld_node.cli.options import Addresses, Data
 from agentworld_node.cli.output import console, print_rows
 

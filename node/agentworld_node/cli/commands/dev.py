@@ -54,11 +54,17 @@ from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import app, command
-from agentworld_node.cli.event_lines import is_failure, problem_key, styled_event
+from agentworld_node.cli.dev.event_lines import is_failure, problem_key, styled_event
+from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
+from agentworld_node.cli.dev.log_throttle import LineThrottle
+from agentworld_node.cli.dev.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.dev.time_keys import handle_time_keys
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.genesis_options import FuelLimit, Seed, check_genesis_options, genesis_fields
-from agentworld_node.cli.governance_keys import governance_signers
-from agentworld_node.cli.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
+from agentworld_node.cli.governance.keys import governance_signers
+from agentworld_node.cli.local.sharing import share_world
+from agentworld_node.cli.local.supervision import clear_world, log_to_file, migration_notices
+from agentworld_node.cli.local.world_choice import minimal_manifests
 from agentworld_node.cli.local_worlds import (
     default_base_dir,
     local_world,
@@ -68,15 +74,9 @@ from agentworld_node.cli.local_worlds import (
     world_arguments,
     world_dir_for_gateway,
 )
-from agentworld_node.cli.log_throttle import LineThrottle
 from agentworld_node.cli.options import DEFAULT_GATEWAY, OutputOption, Settings, Share
 from agentworld_node.cli.output import console, print_error
-from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
-from agentworld_node.cli.sharing import share_world
 from agentworld_node.cli.suggestions import format_command
-from agentworld_node.cli.supervision import clear_world, log_to_file, migration_notices
-from agentworld_node.cli.time_keys import handle_time_keys
-from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.module_files import ModuleFile, dependency_files, parse_parameters, read_module
 from agentworld_node.supervisor.file_watcher import FileWatcher
 from agentworld_node.supervisor.lockfile import is_running

@@ -23,7 +23,7 @@ from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory
 from agentworld_core.membership.directory import directory_hash, quorum_weight, total_weight
 from agentworld_core.messages import Directory
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
-from agentworld_node.cli.directory_diff import diff_directories, difference_rows
+from agentworld_node.cli.governance.directory_diff import diff_directories, difference_rows
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.progress import progress_bar

@@ -18,7 +18,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, command, command_group
-from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.governance.keys import governance_signers
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, AgentOption, Gateway
 from agentworld_node.cli.output import console, print_pairs, print_rows

@@ -15,7 +15,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import app, command
-from agentworld_node.cli.event_lines import styled_event
+from agentworld_node.cli.dev.event_lines import styled_event
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption
 from agentworld_node.cli.output import console, errors

@@ -25,12 +25,12 @@ from agentworld_core.world.modules.module_table import open_table
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.genesis_options import FuelLimit, Seed, genesis_fields
+from agentworld_node.cli.local.world_choice import minimal_manifests
 from agentworld_node.cli.local_worlds import default_base_dir, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Region, Settings, SourceOption
 from agentworld_node.cli.output import print_pairs
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
-from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.cli.world_sources import open_source
 from agentworld_node.module_files import parse_parameters, read_module
 from agentworld_node.supervisor.atomic_dir import create_dir_atomically

@@ -34,13 +34,13 @@ from agentworld_core.membership.parties import (
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
-from agentworld_node.cli.card_files import load_card
-from agentworld_node.cli.draft_files import draft_answer, unsigned_dir, write_draft, write_prepared_draft
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.governance_keys import latest_directory
+from agentworld_node.cli.governance.card_files import load_card
+from agentworld_node.cli.governance.draft_files import draft_answer, unsigned_dir, write_draft, write_prepared_draft
+from agentworld_node.cli.governance.keys import latest_directory
+from agentworld_node.cli.governance.signing_prompt import confirm, own_directory, with_own_names
 from agentworld_node.cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
-from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_names
 from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.input_files import decode_argument, read_file
 

@@ -12,7 +12,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.world_choice import DEFAULT_NAME, MANIFEST_FILE, TEMPLATE
+from agentworld_node.cli.local.world_choice import DEFAULT_NAME, MANIFEST_FILE, TEMPLATE
 
 
 @command(app)

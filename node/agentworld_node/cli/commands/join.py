@@ -19,11 +19,11 @@ from agentworld_core.membership.party_cards import Invitation, read_invitation
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_node.cli.app import FAILED, Answer, app, command
-from agentworld_node.cli.card_files import write_card
 from agentworld_node.cli.commands.up import up
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
-from agentworld_node.cli.local_party import Party, find_party_dir, open_party
+from agentworld_node.cli.governance.card_files import write_card
+from agentworld_node.cli.governance.founding import check_founder, create_wait_reporter, print_genesis, print_note
+from agentworld_node.cli.governance.local_party import Party, find_party_dir, open_party
 from agentworld_node.cli.options import Addresses, Data, Detach, OutputOption, Port
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data

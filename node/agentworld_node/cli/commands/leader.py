@@ -16,7 +16,7 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
 from agentworld_core.signing import add_signature
 from agentworld_node.cli.app import Answer, command, command_group
-from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.governance.keys import governance_signers
 from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, Gateway
 from agentworld_node.cli.output import console
 

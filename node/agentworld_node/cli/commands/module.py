@@ -42,11 +42,11 @@ from agentworld_core.world.modules.sandbox import (
 from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.governance.proposals import open_governor, proposed_answer
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.module_fixture import StateFixture
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
 from agentworld_node.cli.output import console, print_pairs, print_rows
-from agentworld_node.cli.proposals import open_governor, proposed_answer
 from agentworld_node.cli.suggestions import format_command
 from agentworld_node.module_files import build as build_module
 from agentworld_node.module_files import is_script, parse_parameters, read_code, read_module

@@ -32,16 +32,16 @@ from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, M
 from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, ProposalRecord
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
-from agentworld_node.cli.governance_keys import latest_directory
-from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey
-from agentworld_node.cli.output import console, print_pairs, print_rows
-from agentworld_node.cli.proposals import (
+from agentworld_node.cli.governance.keys import latest_directory
+from agentworld_node.cli.governance.proposals import (
     open_governor,
     print_next_command,
     print_warnings,
     proposed_answer,
     signer_key_ids,
 )
+from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey
+from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.module_files import read_object
 from agentworld_node.util.input_files import decode_argument
 

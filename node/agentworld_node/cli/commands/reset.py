@@ -12,11 +12,11 @@ import typer
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.local.supervision import clear_world
+from agentworld_node.cli.local.world_choice import choose_world
 from agentworld_node.cli.local_worlds import LocalWorld, local_world, project_of, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Data
 from agentworld_node.cli.output import errors
-from agentworld_node.cli.supervision import clear_world
-from agentworld_node.cli.world_choice import choose_world
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.waiting import stop_world
 from agentworld_node.supervisor.world_dir import WorldDir

@@ -11,9 +11,9 @@ import typer
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.local.sharing import AT_VARIABLE, share_world
 from agentworld_node.cli.local_worlds import only_running_world_dir, world_dir_by_name
 from agentworld_node.cli.options import Data
-from agentworld_node.cli.sharing import AT_VARIABLE, share_world
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import ShareRequest

@@ -7,9 +7,9 @@ from typing import Annotated
 import typer
 
 from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.dev.time_keys import describe_time, supervisor_client
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import console
-from agentworld_node.cli.time_keys import describe_time, supervisor_client
 
 
 @command(app, "time")

@@ -29,14 +29,14 @@ from agentworld_client.util.extras import native_notice
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.apply_results import applied_answer, print_applied
 from agentworld_node.cli.formats import Output, print_line
+from agentworld_node.cli.local.apply_results import applied_answer, print_applied
+from agentworld_node.cli.local.sharing import default_share_request, share_world
+from agentworld_node.cli.local.supervision import log_to_file, migration_notices
+from agentworld_node.cli.local.world_choice import WorldChoice, check_project, choose_world, store_secrets
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, default_base_dir, local_world, record_world, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, MANIFEST_FILES, Data, Detach, OutputOption, Port, Share
 from agentworld_node.cli.output import console, errors, print_pairs
-from agentworld_node.cli.sharing import default_share_request, share_world
-from agentworld_node.cli.supervision import log_to_file, migration_notices
-from agentworld_node.cli.world_choice import WorldChoice, check_project, choose_world, store_secrets
 from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_access, print_links
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient

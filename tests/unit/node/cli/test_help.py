@@ -12,7 +12,7 @@ import typer
 from typer.testing import CliRunner
 
 from agentworld_node.cli.app import app
-from agentworld_node.cli.kubectl_commands import plugin
+from agentworld_node.cli.kubectl.commands import plugin
 from reference import cli
 
 

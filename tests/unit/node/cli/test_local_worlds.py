@@ -22,6 +22,7 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.commands import status as status_command
 from agentworld_node.cli.commands.down import _incomplete_backup_warning
 from agentworld_node.cli.commands.up import next_steps
+from agentworld_node.cli.local.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
 from agentworld_node.cli.local_worlds import (
     DATA_VARIABLE,
     LocalWorld,
@@ -30,7 +31,6 @@ from agentworld_node.cli.local_worlds import (
     world_arguments,
 )
 from agentworld_node.cli.options import DEFAULT_GATEWAY
-from agentworld_node.cli.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
 from agentworld_node.cli.world_view import observe_command
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.waiting import _exit_error

@@ -9,7 +9,7 @@ import typer
 from typer.testing import CliRunner
 
 from agentworld_node.cli.app import app
-from agentworld_node.cli.kubectl_commands import plugin
+from agentworld_node.cli.kubectl.commands import plugin
 from agentworld_node.cli.registry import ALIASES
 from tests.unit.node.cli.test_startup import python
 

@@ -9,7 +9,7 @@ from rich.console import Console
 
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
-from agentworld_node.cli.kubectl_status import build_world_state
+from agentworld_node.cli.kubectl.status import build_world_state
 from agentworld_node.cli.world_view import observe_command, world_table
 from agentworld_node.supervisor.status import NodeState, WorldState
 

@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.draft_files import write_draft
+from agentworld_node.cli.governance.draft_files import write_draft
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.reconciler import WorldReconciler

@@ -22,7 +22,7 @@ from agentworld_core.membership import party_cards
 from agentworld_core.membership.drafts import Draft, read_draft, strip_signatures
 from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
-from agentworld_node.cli.card_files import load_card
+from agentworld_node.cli.governance.card_files import load_card
 from agentworld_node.supervisor import shared_genesis
 from agentworld_node.supervisor.ports import free_port
 from tests.unit.control.parties import Party, SharedChain, SharedWorld, party

@@ -12,8 +12,8 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.cli import proposals
 from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.governance import proposals
 from agentworld_node.node import Node
 from tests.described import HARBOUR
 from tests.unit.node.cli.commands.test_proposal import approve_and_apply, done, gov, node

@@ -26,12 +26,7 @@ from agentworld_core.membership.parties import members_by_party
 from agentworld_core.messages import Equivocation
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import unsigned_id
-from agentworld_operator.plan.alert_status import alert_totals
-from agentworld_operator.plan.conditions import world_conditions
-from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE
-from agentworld_operator.plan.kstatus import status_with_progress
-from agentworld_operator.plan.progress import validator_progress
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, selector, to_base64
 from agentworld_operator.resources.status import (
@@ -41,6 +36,11 @@ from agentworld_operator.resources.status import (
     milliseconds_of,
     without_empty,
 )
+from agentworld_operator.status.alerts import alert_totals
+from agentworld_operator.status.conditions import world_conditions
+from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.status.kstatus import status_with_progress
+from agentworld_operator.status.progress import validator_progress
 
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:

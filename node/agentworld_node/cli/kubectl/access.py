@@ -20,8 +20,8 @@ from agentworld_client.util.secret_files import parse_token
 from agentworld_core.access import InternalKey, Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable, NotFound, Unauthorized
-from agentworld_node.cli.kubectl import HTTP_PORT, Kubectl
-from agentworld_node.cli.kubectl_status import has_pod_condition, is_pod_running
+from agentworld_node.cli.kubectl.runner import HTTP_PORT, Kubectl
+from agentworld_node.cli.kubectl.status import has_pod_condition, is_pod_running
 
 
 @dataclass(frozen=True, kw_only=True)

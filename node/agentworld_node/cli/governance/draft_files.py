@@ -16,9 +16,9 @@ from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_node.cli.app import Answer
+from agentworld_node.cli.governance.signing_prompt import print_risks
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, print_pairs
-from agentworld_node.cli.signing_prompt import print_risks
 from agentworld_node.supervisor.files import locked
 from agentworld_node.supervisor.world_dir import UNSIGNED_DIR
 

@@ -12,7 +12,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, read_proposal
 from agentworld_core.world.modules.state_records import ProposalRecord
 from agentworld_node.cli.app import Answer
-from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.governance.keys import governance_signers
 from agentworld_node.cli.output import console, print_pairs
 from agentworld_node.cli.suggestions import format_command
 

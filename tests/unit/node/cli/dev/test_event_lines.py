@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.event_text import HIDDEN_KINDS, SENTENCES
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_node.cli.event_lines import _PROBLEM_COLORS, event_line
+from agentworld_node.cli.dev.event_lines import _PROBLEM_COLORS, event_line
 
 
 @pytest.mark.parametrize(

@@ -29,13 +29,14 @@ from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import Answer, Group, app, command
 from agentworld_node.cli.bucket_restore import open_restore_job
-from agentworld_node.cli.draft_files import SAME_GENESIS_NOTE, write_draft
 from agentworld_node.cli.formats import Output, print_json, print_line
-from agentworld_node.cli.kubectl import WORLDS, Kubectl
-from agentworld_node.cli.kubectl_access import choose_pod, connect_to_pod, find_access, find_client_access
-from agentworld_node.cli.kubectl_status import build_world_state, conditions_of, is_pod_running
+from agentworld_node.cli.governance.draft_files import SAME_GENESIS_NOTE, write_draft
+from agentworld_node.cli.governance.signing_prompt import confirm, with_own_names
+from agentworld_node.cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access
+from agentworld_node.cli.kubectl.operator_liveness import missing_operator_warning
+from agentworld_node.cli.kubectl.runner import WORLDS, Kubectl
+from agentworld_node.cli.kubectl.status import build_world_state, conditions_of, is_pod_running
 from agentworld_node.cli.node_status import fetch_status_answer
-from agentworld_node.cli.operator_liveness import missing_operator_warning
 from agentworld_node.cli.options import (
     Bucket,
     GenesisHash,
@@ -48,7 +49,6 @@ from agentworld_node.cli.options import (
     RestoreHeight,
 )
 from agentworld_node.cli.output import errors
-from agentworld_node.cli.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.world_view import print_world
 from agentworld_node.util.input_files import read_file
 

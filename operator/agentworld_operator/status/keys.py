@@ -16,11 +16,11 @@ from agentworld_core.manifests.statuses import MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_idle
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
-from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import StoredKey, StoredKeys
-from agentworld_operator.plan.kstatus import status_with_progress
-from agentworld_operator.plan.progress import key_progress
 from agentworld_operator.resources.status import fit_to_schema, without_empty
+from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.status.kstatus import status_with_progress
+from agentworld_operator.status.progress import key_progress
 
 
 def key_status(

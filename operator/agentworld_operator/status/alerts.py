@@ -14,8 +14,8 @@ from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, n
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE
 from agentworld_core.planning.topology import Topology
-from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources.status import milliseconds_of, without_empty
+from agentworld_operator.status.facts import WorldFacts
 
 CLOCK_TOLERANCE_MS = 60_000
 """How far after the start of a reconcile a replay time is still plausible. Reconciles take time, and clocks differ."""

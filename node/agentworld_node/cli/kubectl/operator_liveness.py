@@ -10,7 +10,7 @@ from typing import Any
 
 from agentworld_client.util.clock import parse_time, unix_ms
 from agentworld_core.errors import Unauthorized
-from agentworld_node.cli.kubectl import Kubectl
+from agentworld_node.cli.kubectl.runner import Kubectl
 
 LEASE_NAME = "operator.agentworld.dev"
 LIST_OPERATORS_COMMAND = (

@@ -19,10 +19,10 @@ from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.access import exposure_findings
-from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.kstatus import Progress
-from agentworld_operator.plan.progress import world_progress
 from agentworld_operator.resources import objects
+from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.kstatus import Progress
+from agentworld_operator.status.progress import world_progress
 
 
 def world_conditions(

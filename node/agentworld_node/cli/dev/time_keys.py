@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_node.cli.dev.keyboard import single_keys
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.keyboard import single_keys
 from agentworld_node.cli.local_worlds import world_dir_for_gateway
 from agentworld_node.cli.output import console, print_error
 from agentworld_node.cli.suggestions import format_command

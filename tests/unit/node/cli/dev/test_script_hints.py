@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from agentworld_node.cli.commands.dev import _example_action
-from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.dev.script_hints import find_example_action, initial_state_fingerprint
 from agentworld_node.module_files import read_module
 
 LAKE = """
@@ -57,5 +57,5 @@ def test_long_expression_has_hints_unless_it_exceeds_the_parser_limit() -> None:
 
 
 def test_example_action_of_a_compiled_module_matches_its_description() -> None:
-    purse = read_module(Path(__file__).parents[4] / "examples" / "modules" / "typescript" / "purse.wasm")
+    purse = read_module(Path(__file__).parents[5] / "examples" / "modules" / "typescript" / "purse.wasm")
     assert _example_action(purse) == ("purse.pay", '{"to": "text", "amount": 1}')

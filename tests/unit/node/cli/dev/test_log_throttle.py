@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from agentworld.tracebacks import format_failure
-from agentworld_node.cli.event_lines import problem_key, styled_event
-from agentworld_node.cli.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThrottle
+from agentworld_node.cli.dev.event_lines import problem_key, styled_event
+from agentworld_node.cli.dev.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThrottle
 
 
 def test_repeated_lines_are_counted_and_summarized_after_the_interval() -> None:

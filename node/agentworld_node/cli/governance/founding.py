@@ -18,9 +18,9 @@ from agentworld_core.membership.parties import (
 )
 from agentworld_core.messages import Genesis
 from agentworld_core.terminal import printable
-from agentworld_node.cli.local_party import Party
+from agentworld_node.cli.governance.local_party import Party
+from agentworld_node.cli.governance.signing_prompt import describe_genesis_content
 from agentworld_node.cli.output import errors
-from agentworld_node.cli.signing_prompt import describe_genesis_content
 
 
 def check_founder(party: Party, draft: Draft) -> bool:

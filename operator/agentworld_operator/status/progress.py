@@ -1,6 +1,6 @@
 """Decide which work remains until a World, Validator or MembershipKey matches its manifest, and which faults block it.
 
-``plan.kstatus`` turns the result into conditions. A warning such as a nearly full volume is not a fault here, because
+``status.kstatus`` turns the result into conditions. A warning such as a nearly full volume is not a fault here, because
 it must not fail or roll back an unrelated deployment.
 """
 
@@ -13,8 +13,8 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, UNKNOWN, Condition, true
 from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.topology import NodePlan
-from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.kstatus import OUTAGE_REASONS, Progress
+from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
 
 _BLOCKING_REASONS = (
     reasons.INVALID_SPEC,

@@ -23,8 +23,8 @@ from agentworld_core.membership.parties import address_scope_warnings, key_names
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.directory_diff import diff_directories, difference_rows
 from agentworld_node.cli.formats import Output
+from agentworld_node.cli.governance.directory_diff import diff_directories, difference_rows
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, errors, print_rows, value_text
 from agentworld_node.supervisor.world_dir import WorldDir

@@ -22,9 +22,10 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_node.cli import kubectl_commands, operator_liveness
 from agentworld_node.cli.app import FAILED, NO_ANSWER
-from agentworld_node.cli.kubectl import parse_error
+from agentworld_node.cli.kubectl import commands as kubectl_commands
+from agentworld_node.cli.kubectl import operator_liveness
+from agentworld_node.cli.kubectl.runner import parse_error
 from tests.unit.node.cli.test_startup import ROOT, python
 from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties

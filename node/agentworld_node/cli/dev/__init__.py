@@ -1,0 +1,1 @@
+"""Helpers for ``dev``, some of which ``follow`` and ``time`` share."""

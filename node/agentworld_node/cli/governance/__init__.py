@@ -1,0 +1,1 @@
+"""Helpers for the commands that prepare and sign governance documents, and that found or join a shared world."""

@@ -1,0 +1,1 @@
+"""Pure functions that compute the statuses of Worlds, Validators and MembershipKeys."""
