@@ -1,6 +1,6 @@
 """Random numbers and the hash function for rules that run in CPython.
 
-Inside a module, MicroPython has a C implementation (hack/python-module/randomness.c), and both must return the same
+Inside a module, MicroPython has a C implementation (node/interpreter/randomness.c), and both must return the same
 values. Seeded runs must also give the same numbers in every release, so the algorithms must never change.
 
 Each call of a module has its own stream of 64-bit words. Block ``i`` of the stream is the SHA-256 digest of

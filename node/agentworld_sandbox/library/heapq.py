@@ -1,4 +1,4 @@
-"""Python's ``heapq`` for rule scripts. The heap operations are in hack/python-module/ordering.c.
+"""Python's ``heapq`` for rule scripts. The heap operations are in node/interpreter/ordering.c.
 
 Items move exactly as in CPython, so a heap that is stored in the state is the same list in a native run.
 """

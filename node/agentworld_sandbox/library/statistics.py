@@ -1,7 +1,7 @@
 """A subset of Python's ``statistics`` for rule scripts: averages and spread of integers and floats.
 
 Sums are exact and rounded once at the end, so results equal CPython's to the last digit. The loops over all data
-points are in hack/python-module/statistics.c.
+points are in node/interpreter/statistics.c.
 """
 
 from _statistics import count_values, exact_sums, fsum

@@ -33,7 +33,7 @@ FROZEN_PATHS = (
     "agentworld/migrations.py",
     "agentworld/tracebacks.py",
     "agentworld_sandbox/library/",
-    # The CPython counterparts of the C files in hack/python-module. A rule must fail with the same text in both.
+    # The CPython counterparts of the C files in node/interpreter. A rule must fail with the same text in both.
     "agentworld/randomness.py",
     "agentworld/values.py",
 )
@@ -107,7 +107,7 @@ def _frozen_texts(sources: Mapping[str, str]) -> set[str]:
 
 def _texts_of_library_in_c() -> set[str]:
     """Return the error texts of the part of the rule library that is written in C and has no CPython counterpart."""
-    source = (NODE.parent / "hack/python-module/ordering.c").read_text(encoding="utf-8")
+    source = (NODE / "interpreter/ordering.c").read_text(encoding="utf-8")
     return set(re.findall(r'MP_ERROR_TEXT\("([^"]*)"\)', source))
 
 
