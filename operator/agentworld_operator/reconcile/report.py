@@ -35,11 +35,11 @@ from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.keys import key_status
 from agentworld_operator.status.kstatus import grace_end_ms
+from agentworld_operator.status.validators import validator_status
 from agentworld_operator.status.world import (
     failed_status,
     invalid_status,
     outdated_status,
-    validator_status,
     world_status,
 )
 

@@ -1,4 +1,4 @@
-"""Compute the statuses of Worlds and Validators.
+"""Compute the status of a World, and the statuses of resources that the operator cannot check.
 
 A status is a function of the current facts and of the stored status. The stored status supplies transition times, and
 the last known values while nodes do not answer. Timestamps change only together with another field, so that an idle
@@ -11,24 +11,17 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health import mark_unobserved
-from agentworld_control.health_checks import STALLED_MS
-from agentworld_core.codec import encode
-from agentworld_core.consensus.equivocation import offender_of, phase_name
-from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
-from agentworld_core.manifests.statuses import ValidatorStatus, WorldStatus
+from agentworld_core.manifests.statuses import WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
 from agentworld_core.membership.parties import members_by_party
-from agentworld_core.messages import Equivocation
-from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import Object, selector, to_base64
+from agentworld_operator.resources.objects import Object, selector
 from agentworld_operator.resources.status import (
     base_status,
     conditions_of,
@@ -38,9 +31,9 @@ from agentworld_operator.resources.status import (
 )
 from agentworld_operator.status.alerts import alert_totals
 from agentworld_operator.status.conditions import world_conditions
-from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.status.evidence import evidence_rows
+from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
-from agentworld_operator.status.progress import validator_progress
 
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:
@@ -358,274 +351,3 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
     host = f"{objects.follower_name(world.name, 'gateway')}.{world.metadata.namespace}.svc"
     scheme = "http" if world.spec.gateway.tls is None else "https"
     return {"gateway": f"{scheme}://{host}:{world.spec.gateway.service.port}"}
-
-
-# Validator status
-
-_UNRESPONSIVE_ADVICE = (
-    "Check that the Kubernetes node is up and reachable, and that the process is running. The validator then recovers"
-    " automatically"
-)
-_FAILED_REASONS = (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
-
-
-def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the complete status of a Validator. ``stored`` is the resource as read, with its previous status.
-
-    ``lastSeenTime`` changes only together with another field, so that an idle world causes no writes.
-    """
-    status = facts.statuses.get(node.name)
-    before = stored.get("status") or {}
-    phase = validator_phase(facts, node)
-    generations = facts.stored_keys.get(node.key)
-    active = generations.by_id(facts.membership.active.get(node.key, "")) if generations else None
-    ready, degraded = _ready_condition(facts, node, phase), _degraded_condition(facts, node)
-    progress = validator_progress(facts, node, ready=ready, degraded=degraded)
-    conditions = [
-        ready,
-        _in_sync_condition(facts, node),
-        _member_condition(facts, node),
-        _key_ready_condition(facts, node),
-        degraded,
-    ]
-    result = fit_to_schema(
-        ValidatorStatus,
-        {
-            **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
-            "phase": phase,
-            "peerId": facts.membership.peer_ids.get(node.name, ""),
-            "publicKey": active.entry.public_key.hex() if active else "",
-            "pod": node.name if facts.pod(node.name).exists else "",
-            **_reported_fields(facts, status, before),
-            "evidence": evidence_rows(facts, before.get("evidence") or [], validator_id=node.node_id),
-        },
-    )
-    last_seen = before.get("lastSeenTime")
-    unchanged = {**result, "lastSeenTime": last_seen} == dict(before)
-    if status is not None and not unchanged:
-        last_seen = timestamp(facts.now_ms)
-    return without_empty({**result, "lastSeenTime": last_seen})
-
-
-def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
-    """Return a Validator's ``status.phase``, such as Pending, Syncing or Voting."""
-    pod, status = facts.pod(node.name), facts.statuses.get(node.name)
-    is_member = facts.is_member(node)
-    if node.leaving:
-        return "Draining"
-    if facts.is_suspended(node):
-        return "Suspended"
-    if pod.reason in _FAILED_REASONS:
-        return "Failed"
-    if not pod.exists or pod.reason:
-        return "Pending"
-    if status is None or not status.sync_state:
-        return "Starting"
-    if not status.in_sync:
-        return "Lagging" if is_member and status.sync_state == "lagging" else "Syncing"
-    if not is_member:
-        return "Syncing" if node.votes else "Serving"
-    return "Voting" if status.voting else "Starting"
-
-
-def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    """Return the condition Degraded of a Validator, which reports problems of its pod, volume and other objects.
-
-    While it is True, the CRD's validation lets the user revert a change of ``spec.storage``.
-    """
-    kind, pod = reasons.DEGRADED, facts.pod(node.name)
-    if pod.reason:
-        return true(kind, pod.reason, pod.message)
-    if refusal := facts.find_refusal(node.name):
-        return true(kind, reasons.OBJECTS_REFUSED, refusal)
-    if node.name in facts.volume_problems:
-        return true(kind, *facts.volume_problems[node.name])
-    # Kubernetes reports a volume that does not attach, or a pod that does not terminate, only in events. We therefore
-    # detect both by a timeout.
-    is_waiting = bool(pod.uid) and not (pod.exists and pod.has_run)
-    if is_waiting and facts.now_ms >= pod.since_ms + STALLED_MS:
-        state, namespace = "Pending" if pod.exists else "Terminating", facts.topology.world.metadata.namespace
-        message = f"pod {pod.name} has been {state} for more than {STALLED_MS // 60_000} minutes"
-        remedy = f"run `kubectl -n {namespace} describe pod {pod.name}` for details"
-        return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
-    if facts.is_silent(node):
-        return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding; see the Ready condition")
-    return false(kind)
-
-
-def _sync_blocker(status: NodeStatus) -> str:
-    """Return the reason that a node gives for not being in sync, for use in a condition message.
-
-    Return ``""`` if the reason would change with every block, because each change would cause a status write.
-    """
-    if status.sync_reason.startswith(VOTE_RECORD_LOST):
-        return status.sync_reason
-    if status.sync_state == SYNCING and status.sync_reason:
-        return f"the validator is not catching up yet: {status.sync_reason}"
-    return ""
-
-
-def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition:
-    """Return the condition Ready of a Validator in the given phase, with the most specific cause if it is False."""
-    kind, pod = reasons.READY, facts.pod(node.name)
-    if facts.blocker:
-        return false(kind, facts.blocker[0], WORLD_WAITS)
-    if phase in (reasons.VOTING, reasons.SERVING) and pod.ready:
-        return true(kind, phase)
-    refusal = facts.refusal
-    if node.leaving and refusal is not None and node.node_id in refusal.names:
-        return false(kind, reasons.REMOVAL_REFUSED, refusal.message)
-    problem = facts.wrong_keys.get(f"Validator {node.name}")
-    if node.key in facts.membership.lost:
-        problem = facts.wrong_keys[f"MembershipKey {node.key}"]
-    if problem is not None:
-        return false(kind, reasons.INVALID_KEY, str(problem))
-    lacks_quorum = node.node_id in facts.available
-    lagging = "the validator is waiting for a quorum" if lacks_quorum else "the validator is behind and is catching up"
-    by_phase = {
-        "Draining": (
-            reasons.LEAVING,
-            "the validator is leaving the membership directory, after which its pod is deleted",
-        ),
-        "Suspended": (
-            reasons.SUSPENDED,
-            "the validator is suspended. Its pod is stopped, but it keeps its data and remains a member",
-        ),
-        "Syncing": (reasons.SYNCING, "the validator is catching up, and will vote when it is in sync"),
-        "Lagging": (reasons.SYNCING, lagging),
-        "Voting": (reasons.STARTING, "the validator is voting, but its pod is not ready yet"),
-        "Serving": (reasons.STARTING, "the validator has all blocks, but its pod is not ready yet"),
-    }
-    startup = facts.startups.get(node.name)
-    starting = f"the node is starting: {startup}" if startup else "the pod is starting"
-    reason, message = by_phase.get(phase, (reasons.STARTING, starting))
-    status = facts.statuses.get(node.name)
-    if reason == reasons.SYNCING and status is not None:
-        message = _sync_blocker(status) or message
-    if phase == "Pending" and not pod.exists and facts.topology.world.spec.paused:
-        reason, message = (
-            reasons.PAUSED,
-            "the pod does not exist, and is not recreated while the World is paused (spec.paused is true)",
-        )
-    elif phase == "Pending" and not pod.exists and pod.kube_node:
-        message = f"the pod is terminating on {pod.kube_node}, and will be recreated when it has terminated"
-    if pod.reason:
-        reason, message = pod.reason, pod.message
-    elif phase == "Starting" and facts.is_silent(node):
-        reason = reasons.NODES_UNREACHABLE
-        message = (
-            f"pod {node.name} was started on {pod.kube_node or 'an unknown Kubernetes node'}, but is not responding."
-            f" {_UNRESPONSIVE_ADVICE}"
-        )
-    elif phase == "Starting" and facts.is_member(node) and node.name in facts.statuses:
-        message = "the validator is in sync, but the other validators do not trust any of its keys yet"
-    return false(kind, reason, message)
-
-
-def _in_sync_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    kind, status = reasons.IN_SYNC, facts.statuses.get(node.name)
-    if status is None:
-        return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding")
-    if status.in_sync:
-        return true(kind)
-    return false(kind, reasons.SYNCING, f"{status.sync_state or 'starting'}")
-
-
-def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    """Return the condition Member, which says whether the active membership directory lists the validator."""
-    kind = reasons.MEMBER
-    if not node.votes:
-        return false(
-            kind, reasons.SERVING, "the node does not have the validator role, so it only stores and serves blocks"
-        )
-    if facts.directory is None:
-        return unknown(kind, reasons.NODES_UNREACHABLE, "no node that knows the current members is responding")
-    if facts.membership.behind and not facts.topology.party:
-        return unknown(kind, reasons.SYNCING, "no node is in sync, so the current members are unknown")
-    if facts.is_member(node):
-        if node.leaving:
-            return true(kind, reasons.LEAVING, "the validator is about to leave the membership directory")
-        return true(kind)
-    if node.leaving:
-        return false(kind, reasons.VALIDATOR_LEFT, "the validator has left the membership directory")
-    if facts.topology.party:
-        return false(kind, reasons.JOINING, "the validator will vote after enough parties have signed its admission")
-    return false(kind, reasons.JOINING, "the validator will be added to the membership directory when it is in sync")
-
-
-def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    """Return the condition KeyReady, which says whether the validator has a valid signing key."""
-    kind, generations = reasons.KEY_READY, facts.stored_keys.get(node.key)
-    problem = facts.wrong_keys.get(f"MembershipKey {node.key}")
-    if problem is not None:
-        return false(kind, reasons.INVALID_KEY, str(problem))
-    active = facts.membership.active.get(node.key, "")
-    if generations is None or generations.by_id(active) is None:
-        return false(kind, reasons.STARTING, f"MembershipKey {node.key} has no key yet")
-    if active in facts.membership.statements:
-        return false(kind, reasons.KEY_REVOKED, f"key {active} is revoked and is being replaced")
-    status = facts.statuses.get(node.name)
-    if status is not None and status.key_problems:
-        return false(kind, reasons.INVALID_KEY, "; ".join(status.key_problems))
-    return true(kind)
-
-
-def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the status fields that a node reports about itself, or their stored values if it does not answer."""
-    if status is None:
-        names = ("head", "lag", "directoryEpoch", "revokedSetHash")
-        return {name: before[name] for name in names if name in before}
-    world_head = facts.head
-    behind = max(world_head.height - status.head.height, 0) if world_head else 0
-    return {
-        "head": without_empty({"height": status.head.height, "blockHash": status.head.block_hash}),
-        "lag": max(behind, status.lag),
-        "directoryEpoch": status.directory.epoch,
-        "revokedSetHash": status.revoked_set_hash,
-    }
-
-
-# Evidence of equivocation
-
-
-def evidence_rows(
-    facts: WorldFacts, before: Sequence[Mapping[str, Any]], *, validator_id: str | None = None
-) -> list[dict[str, Any]]:
-    """Return a row for each proof that a validator has voted twice, in the order in which the proofs were found.
-
-    With ``validator_id``, only the proofs against that validator are added. Otherwise each row names its validator.
-    Stored rows are kept, so that a proof outlives the node that reported it. A row from an older operator, which stored
-    no proofs, gets its proof added.
-    """
-    rows = {str(row.get("hash")): dict(row) for row in before}
-    for content_hash, proof in sorted(facts.evidence.items()):
-        if content_hash in rows:
-            rows[content_hash].setdefault("proof", _encode_proof(proof))
-            continue
-        if validator_id not in (None, offender_of(proof)):
-            continue
-        row = _evidence_row(content_hash, proof, now_ms=facts.now_ms)
-        rows[content_hash] = row if validator_id is not None else {"validator": offender_of(proof), **row}
-    return list(rows.values())
-
-
-def _evidence_row(content_hash: str, proof: Equivocation, *, now_ms: int) -> dict[str, Any]:
-    vote = proof.first
-    return without_empty(
-        {
-            "hash": content_hash,
-            "height": vote.height,
-            "term": vote.term,
-            "attempt": vote.attempt,
-            "phase": phase_name(proof),
-            "firstBlockHash": vote.block_hash,
-            "secondBlockHash": proof.second.block_hash,
-            "observedTime": timestamp(now_ms),
-            "proof": _encode_proof(proof),
-        }
-    )
-
-
-def _encode_proof(proof: Equivocation) -> str:
-    # A proof has at most 707 bytes, because votes and proposals contain no lists or unbounded strings.
-    return to_base64(encode(proof))

@@ -28,7 +28,8 @@ from agentworld_core.signing import add_signature
 from agentworld_core.world.modules import apply
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
-from agentworld_node.cli.commands import dev
+from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX
+from agentworld_node.cli.dev.session import DevSession
 from agentworld_node.cli.formats import Output
 from agentworld_node.module_files import ModuleFile
 from agentworld_node.supervisor.module_build import build_source
@@ -289,8 +290,8 @@ async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world: 
 
 async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World) -> None:
     author = agent("gov")
-    author.actor_id = deploy.create_helpers(author.signer, dev.DEV_AGENT_PREFIX)[0].agent_id
-    session = dev._DevSession(world.client, world.node.url, [author], Output.json)
+    author.actor_id = deploy.create_helpers(author.signer, DEV_AGENT_PREFIX)[0].agent_id
+    session = DevSession(world.client, world.node.url, [author], Output.json)
     with pytest.raises(ActionNotTaken, match="no capability mail") as raised:
         await session._activate(ModuleFile(CODE, {**MANIFEST, "required_caps": ["mail"]}))
     assert (raised.value.code, await world.proposals()) == ("shadow_failed", ["rejected"])

@@ -23,6 +23,8 @@ from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
 from agentworld_node.cli.commands.dev import dev_world_dir, running_gateway
+from agentworld_node.cli.dev import session
+from agentworld_node.cli.dev.session import DevSession, WatchedFile
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import LocalWorld
 from agentworld_node.node import Node
@@ -96,7 +98,7 @@ def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
     assert refused(tmp_path / "nowhere.py") == text_snapshot
     assert refused(COUNTER, "--fresh") == text_snapshot
     assert refused(COUNTER) == text_snapshot
-    monkeypatch.setattr(dev, "world_dir_for_gateway", lambda _gateway: tmp_path)
+    monkeypatch.setattr(session, "world_dir_for_gateway", lambda _gateway: tmp_path)
     read = GatewayClient.directory
 
     async def of_two(client: GatewayClient) -> Directory:
@@ -131,7 +133,7 @@ def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
 
 
 def test_actions_are_throttled_per_kind() -> None:
-    workshop = dev._DevSession(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
+    workshop = DevSession(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
 
     def is_shown(kind: str) -> bool:
         taken = {"actor_id": "eve", "kind": kind, "payload": {}}
@@ -152,10 +154,10 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
     reads = {"find_unused_tables": AsyncMock(return_value={"nets": 2}), "read_record": AsyncMock(return_value=None)}
     reads[failing].side_effect = [GatewayUnreachable("simulated outage"), reads[failing].return_value]
     for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
-        monkeypatch.setattr(dev, name, read)
-    workshop = dev._DevSession(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+        monkeypatch.setattr(session, name, read)
+    workshop = DevSession(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
     monkeypatch.setattr(workshop, "_activate", AsyncMock(return_value=("1.0.0", None)))
-    sources = [dev._WatchedFile(script, None)]
+    sources = [WatchedFile(script, None)]
     for _ in range(4):
         await workshop.reload_saved_files(sources, prune=False)
     shown = "".join(capsys.readouterr())

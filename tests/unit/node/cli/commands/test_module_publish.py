@@ -11,7 +11,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import dev
+from agentworld_node.cli.dev.session import WatchedFile, open_session
 from agentworld_node.cli.formats import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.commands.test_proposal import approve_and_apply, done, gov, here, node
@@ -93,8 +93,8 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
         """Process one save of a file as ``agentworld dev`` does, and return the JSON output."""
 
         async def run() -> None:
-            async with dev._open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
-                sources = [dev._WatchedFile(file, None)]
+            async with open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
+                sources = [WatchedFile(file, None)]
                 while not sources[0].was_tried:
                     await workshop.reload_saved_files(sources, prune=prune)
 

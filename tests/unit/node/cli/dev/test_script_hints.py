@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentworld_node.cli.commands.dev import _example_action
 from agentworld_node.cli.dev.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.dev.session import _example_action
 from agentworld_node.module_files import read_module
 
 LAKE = """
