@@ -35,6 +35,7 @@ from agentworld_core.codec import (
     message,
     schema_number,
     schema_table,
+    text_up_to,
 )
 from agentworld_core.errors import InvalidField, MalformedEncoding
 
@@ -94,9 +95,11 @@ PREVOTE = 1
 PRECOMMIT = 2
 MAX_PAYLOAD_BYTES = 64 * 1024
 MAX_ACTIONS_PER_BATCH = 4096
+MIN_BATCH_BYTES, MAX_BATCH_BYTES = 1024, 16 * 1024 * 1024
 MAX_MEMBERS = 256
 MAX_MEMBER_KEYS = 16
 MAX_REVOKED = 4096
+MAX_SEED_CHARACTERS = 256
 
 
 class Round(NamedTuple):
@@ -223,7 +226,7 @@ class Parameters:
     #: initial [maximum size](../operations/state-size.md) of the state; 0 for the default
     max_state_bytes: Annotated[U64, APPENDED] = 0
     #: [seed](../concepts/determinism.md#randomness) of the random numbers; if empty, a fork keeps its parent's seed
-    random_seed: Annotated[ShortText, APPENDED] = ""
+    random_seed: Annotated[str, text_up_to(MAX_SEED_CHARACTERS), APPENDED] = ""
     #: [fuel](limits.md#the-fuel-limit) for one call of a rule; 0 for the default, or in a fork for the parent's limit
     fuel_limit: Annotated[U64, APPENDED] = 0
 

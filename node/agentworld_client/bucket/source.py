@@ -23,9 +23,9 @@ from agentworld_core.errors import HashMismatch, InvalidField, NotFound, TooLarg
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_core.ledger.genesis import MAX_BATCH_BYTES
 from agentworld_core.messages import (
     GENESIS_LIMIT,
+    MAX_BATCH_BYTES,
     ActionBatch,
     BlockBundle,
     CommitCertificate,

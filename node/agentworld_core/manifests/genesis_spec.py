@@ -13,6 +13,7 @@ from agentworld_core.manifests.fields import (
     GenesisParameter,
     Rule,
     Unused,
+    camel_case,
     content_identifier,
     duration,
     entry_name,
@@ -26,16 +27,17 @@ from agentworld_core.manifests.fields import (
     section,
     text,
 )
+from agentworld_core.messages import MAX_SEED_CHARACTERS
 from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
 from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
-from agentworld_core.world.state import BOUNDED_STATE, FORK_VERSION, FUEL_LIMITS, MAX_PROTOCOL_VERSION, SEEDS
+from agentworld_core.world.state import (
+    FORK_VERSION,
+    MAX_PROTOCOL_VERSION,
+    VERSIONED_PARAMETERS,
+)
 
 # The fields that an old protocol version does not support: name in a manifest, attribute, and the first version.
-_VERSIONED_FIELDS = (
-    ("maxStateBytes", "max_state_bytes", BOUNDED_STATE),
-    ("randomSeed", "random_seed", SEEDS),
-    ("fuelLimit", "fuel_limit", FUEL_LIMITS),
-)
+_VERSIONED_FIELDS = tuple((camel_case(name), name, version) for name, version in VERSIONED_PARAMETERS.items())
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -135,7 +137,7 @@ class GenesisSpec:
     #: Seed of the rules' random numbers, for reproducible experiments. The numbers then depend only on the seed and on
     #: the agents' actions, and anyone who knows or guesses the seed can predict them. If it is omitted, they follow
     #: from the hash of the previous block, and a fork keeps its parent's seed. Requires protocol version 4 or later.
-    random_seed: Annotated[str | None, redacted(text(256)), GenesisParameter("random_seed")] = None
+    random_seed: Annotated[str | None, redacted(text(MAX_SEED_CHARACTERS)), GenesisParameter("random_seed")] = None
     #: Fuel (computation budget) for one call of a Python rule, or of a module that declares the highest max_gas.
     #: Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as much, and every validator must
     #: be able to execute it. Requires protocol version 4 or later.

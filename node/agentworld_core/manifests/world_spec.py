@@ -48,7 +48,7 @@ from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, 
 from agentworld_core.manifests.trust_spec import TrustSpec
 from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
-from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
+from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, MAX_BATCH_BYTES, MIN_BATCH_BYTES
 from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
@@ -82,7 +82,9 @@ class ConsensusSpec:
     #: Maximum number of actions in a block.
     max_actions: Annotated[int | None, integer(1, MAX_ACTIONS_PER_BATCH), GenesisParameter("max_batch_actions")] = None
     #: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same effect as 960 KiB.
-    max_payload_bytes: Annotated[int | None, integer(1024, 2**24), GenesisParameter("max_batch_bytes")] = None
+    max_payload_bytes: Annotated[
+        int | None, integer(MIN_BATCH_BYTES, MAX_BATCH_BYTES), GenesisParameter("max_batch_bytes")
+    ] = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -7,10 +7,8 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.messages import Parameters
+from agentworld_core.messages import MAX_SEED_CHARACTERS, Parameters
 from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
-
-_MAX_SEED_CHARACTERS = 256
 
 Seed = Annotated[
     str | None,
@@ -34,8 +32,8 @@ FuelLimit = Annotated[
 
 def genesis_fields(seed: str | None, fuel_limit: int | None) -> dict[str, Any]:
     """Return the fields of ``spec.genesis`` for the options that were given. Raises InvalidField for a bad seed."""
-    if seed is not None and not 0 < len(seed) <= _MAX_SEED_CHARACTERS:
-        raise InvalidField(f"must have 1 to {_MAX_SEED_CHARACTERS} characters", field="--seed")
+    if seed is not None and not 0 < len(seed) <= MAX_SEED_CHARACTERS:
+        raise InvalidField(f"must have 1 to {MAX_SEED_CHARACTERS} characters", field="--seed")
     fields = {"randomSeed": seed, "fuelLimit": fuel_limit}
     return {name: value for name, value in fields.items() if value is not None}
 

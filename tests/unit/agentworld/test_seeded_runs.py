@@ -15,7 +15,11 @@ from typing import Any
 import pytest
 
 from agentworld.world import World
+from agentworld_core.hashing import content_id
+from agentworld_core.manifests.resources import parse_manifest
+from agentworld_node.cli.genesis_options import genesis_fields
 from agentworld_sandbox.sandbox import WasmSandbox
+from tests.unit.core.manifests.samples import manifest
 
 pytestmark = pytest.mark.slow
 
@@ -154,3 +158,18 @@ def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_with_and_w
     assert 10 < outcomes.count("denied") < 30
     monkeypatch.delattr(WasmSandbox, "call_in_a_row")
     assert run() == (outcomes, root)
+
+
+async def genesis_seed_of(seed: str) -> str:
+    async with World(seed=seed).connect(agent="ada") as ada:
+        return (await ada.client.genesis()).parameters.random_seed
+
+
+@pytest.mark.parametrize("seed", ["7" * 256, "é" * 200, "🎲" * 256], ids=["digits", "accents", "emoji"])
+async def test_a_manifest_an_option_and_an_in_process_world_give_a_genesis_the_same_seed(seed: str) -> None:
+    world = parse_manifest(manifest("World", "aurora", {"genesis": genesis_fields(seed, None)}))
+    assert await genesis_seed_of(seed) == world.spec.genesis.random_seed == seed
+
+
+async def test_an_in_process_world_hashes_a_seed_that_is_too_long_for_a_genesis() -> None:
+    assert await genesis_seed_of("é" * 257) == content_id("é".encode() * 257)
