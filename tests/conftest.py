@@ -25,6 +25,8 @@ QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
 RERUN_WITH_NATIVE = (
     "tests/simulation/",
     "tests/compat/test_programs.py",
+    "tests/integration/test_local_world.py",
+    "tests/integration/test_readme.py",
     "tests/unit/generated/",
     "tests/unit/sandbox/",
 )

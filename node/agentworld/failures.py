@@ -23,7 +23,7 @@ from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.execution import MAX_CASCADE
 from agentworld_core.world.modules.output import ACTION, kinds_of
-from agentworld_core.world.modules.parsing import kind_matches
+from agentworld_core.world.modules.rule_schema import rules_triggered_by
 
 MAX_FAILURES_SHOWN = 10
 
@@ -105,7 +105,7 @@ class Reporter:
         # for an event, where it calls each rule alone. For an action, list the rules that were called.
         key = failure.module_id, failure.trigger
         if key not in self._rule_names:
-            self._rule_names[key] = "".join(_find_rules(*self._scripts[failure.module_id], failure.trigger))
+            self._rule_names[key] = _describe_rules(*self._scripts[failure.module_id], failure.trigger)
         return text + self._rule_names[key]
 
 
@@ -168,22 +168,9 @@ def collect_warnings() -> Iterator[list[Warning]]:
         _collected.reset(token)
 
 
-def _find_rules(path: Path, source: bytes, kind: str) -> Iterator[str]:
-    """Yield a line of text for each rule of a script that subscribes to a kind."""
+def _describe_rules(path: Path, source: bytes, kind: str) -> str:
+    """Return a line of text for each rule of a script that subscribes to a kind."""
     with alone:
         tree = ast.parse(source)
-    for rule in ast.walk(tree):
-        if isinstance(rule, ast.FunctionDef) and any(_subscribes(call, kind) for call in rule.decorator_list):
-            yield f'\n  rule: File "{path.name}", line {rule.lineno}, in {rule.name}'
-
-
-def _subscribes(decorator: ast.expr, kind: str) -> bool:
-    """Return whether a decorator is an ``@on``, ``@on_event`` or ``@every_beat`` that matches a kind."""
-    if not isinstance(decorator, ast.Call):
-        return False
-    match ast.unparse(decorator.func).removeprefix("agentworld."), decorator.args:
-        case "every_beat", _:
-            return kind == STEP_BEAT
-        case "on" | "on_event", [ast.Constant(str(pattern))]:
-            return kind_matches(pattern, kind)
-    return False
+    rules = rules_triggered_by(tree, kind)
+    return "".join(f'\n  rule: File "{path.name}", line {rule.lineno}, in {rule.name}' for rule in rules)

@@ -14,7 +14,7 @@ NEWER_API_NAMES = ("choice", "sample", "sha256", "shuffle", "view")
 
 
 class _PublicNames(list[str]):
-    """An ``__all__`` that hides a newer name from a star import into a module that has that name already.
+    """An ``__all__`` that hides each of ``NEWER_API_NAMES`` from a star import into a module that already defines it.
 
     A star import reads the list by index. Other users iterate over it, and get every name.
     """

@@ -16,7 +16,6 @@ from unittest import mock
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.ledger.solo import solo_block
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.ledger.ledger import Ledger
@@ -25,6 +24,7 @@ from agentworld_node.storage.filesystem import File, FileSystem
 from tests.bench.report import ROOT, Result
 from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions
+from tests.solo import solo_block
 from tests.unit.node.material import WORLD, make_genesis, signer
 from tests.unit.node.running import eventually
 

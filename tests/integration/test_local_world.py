@@ -45,7 +45,6 @@ def pids(state: WorldState) -> dict[str, int | None]:
 
 
 @pytest.mark.quick
-@pytest.mark.rerun_with_native
 async def test_key_rotates_under_load_and_the_ledger_verifies(tmp_path: Path) -> None:
     signing = key("aurora-0-signing", rotation={"overlap": "1s"})
     async with LocalWorld(tmp_path, world(4), signing) as local:

@@ -21,7 +21,7 @@ from agentworld_node.supervisor.world_dir import WorldDir
 from tests import readme
 from tests.integration.worlds import SECONDS, until
 
-pytestmark = [pytest.mark.quick, pytest.mark.rerun_with_native]
+pytestmark = pytest.mark.quick
 
 HEADING = "Write rules in Python"
 

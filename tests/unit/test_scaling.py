@@ -17,12 +17,12 @@ from agentworld_core.consensus.events import BroadcastProposal, BroadcastVote, C
 from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import chain_from_genesis
-from agentworld_core.ledger.solo import solo_block
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Round
 from agentworld_core.ordering.mempool import SMALL_GAP_WAIT_MS, BatchLimits, Mempool, MempoolLimits
 from agentworld_core.signing import sign
 from agentworld_core.world.state import ObjectRecord, StateDraft
 from agentworld_node.ledger.ledger import Ledger
+from tests.solo import solo_block
 from tests.unit.core.consensus.bench import Bench, make_block, only
 from tests.unit.core.membership import worlds
 from tests.unit.core.ordering.actions import action

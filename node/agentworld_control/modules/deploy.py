@@ -70,9 +70,10 @@ async def deactivate_module(
     save: Save | None = None,
     prefix: str = AGENT_PREFIX,
 ) -> Deployment:
-    """Deactivate a module and reject our open proposals for it, like ``deploy_module``. Its state and rows are kept.
+    """Deactivate a module, and reject the open proposals that ``signers`` have made for it. Its data is kept.
 
     With ``only_if_owned``, the module stays active unless ``checkpoint`` shows that the caller's code has been active.
+    ``checkpoint`` and ``save`` work as in ``deploy_module``.
     """
     target = Target(module_id=module_id, reason=reason, only_if_owned=only_if_owned)
     return await _converge(

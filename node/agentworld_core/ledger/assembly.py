@@ -18,7 +18,7 @@ only, and recording it would fork the world.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import accumulate
 
@@ -205,8 +205,8 @@ class _Trial:
         self.done = _NOT_STARTED
         self._chain = chain
         self._actions = actions
-        self._now_ms: Callable[[], int] = (lambda: 0) if clock is None else clock.wall_ms
-        self._clock = clock if is_timed else None  # for the timeouts of the beat and of single actions
+        self._clock = clock
+        self._is_timed = is_timed  # whether the beat and single actions have timeouts
         self._sandbox: TimedSandbox | None = None
         self._started_ms = self._actions_started_ms = 0
         # The number of actions that were executed within ``TARGET_MS``. An overrunning batch is cut to this size.
@@ -264,11 +264,14 @@ class _Trial:
         if done == 1:
             self._set_deadline(DEADLINE_MS - elapsed_ms)
 
+    def _now_ms(self) -> int:
+        return 0 if self._clock is None else self._clock.wall_ms()
+
     def _begin_actions(self, *, exhausted: bool) -> None:
         self._actions_started_ms = self._now_ms()
         if not self._actions:
             return
-        is_late = self._clock is not None and self._actions_started_ms - self._started_ms > DEADLINE_MS
+        is_late = self._is_timed and self._actions_started_ms - self._started_ms > DEADLINE_MS
         if self.has_beat and (exhausted or is_late):
             raise _Cut(0)
         # If the rules reach the limit before the first action of every block, waiting for a later block would not help.
@@ -287,7 +290,7 @@ class _Trial:
     def _set_deadline(self, limit_ms: int | None, *, min_cpu_ms: int = 0) -> None:
         if self._sandbox is None:
             return
-        if self._clock is None or limit_ms is None:
+        if self._clock is None or not self._is_timed or limit_ms is None:
             self._sandbox.deadline = None
         else:
             self._sandbox.deadline = Deadline(self._clock, limit_ms, min_cpu_ms=min_cpu_ms)

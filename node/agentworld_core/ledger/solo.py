@@ -10,13 +10,12 @@ from collections.abc import Sequence
 from agentworld_core.consensus.certificates import build_certificate, round_of
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.ids import peer_id_of
-from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
+from agentworld_core.ledger.block import HeaderInput, block_hash_of
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.membership.directory import first_directory, key_entry
 from agentworld_core.messages import (
     PRECOMMIT,
     ActionBatch,
-    ActionEnvelope,
     BlockBundle,
     Genesis,
     GenesisModule,
@@ -64,17 +63,6 @@ def solo_genesis(
         modules=tuple(modules),
     )
     return add_signature(genesis, governor)
-
-
-def solo_block(
-    chain: ChainState, actions: Sequence[ActionEnvelope], signer: Signer, *, time_ms: int
-) -> tuple[BlockBundle, Execution]:
-    """Execute the actions as the next block of a single-validator chain. Return the certified block and its execution.
-
-    The actions must have passed ``check_envelope``, as for ``execute``.
-    """
-    block, batch, execution = make_block(chain, actions, solo_header(chain, signer, time_ms=time_ms), signer)
-    return certify_solo(chain, block, batch, signer), execution
 
 
 def solo_header(chain: ChainState, signer: Signer, *, time_ms: int) -> HeaderInput:

@@ -104,7 +104,7 @@ class ValidatorCounts:
 
 @dataclass(frozen=True, kw_only=True)
 class Party:
-    """One party of a shared world, as observed by the nodes of this party."""
+    """One party of a shared world, as observed by the nodes that this World resource runs."""
 
     name: Id  #: Name of the party.
     members: NodeNames = ()  #: Ids of the party's validators.

@@ -138,7 +138,9 @@ class Cosigner:
         return [self.sign(draft) if should_sign(draft) else draft for _, draft in sorted(acceptable.items())]
 
     def approved_changes(self, drafts: Sequence[Draft]) -> list[Draft]:
-        """Return the newest draft of each change that our administrator has signed and that may still take effect.
+        """Return the newest draft of each membership change that our party has signed and that may still take effect.
+
+        A change has several drafts if it was rebased, which means rewritten on top of a later membership directory.
 
         The caller stores these drafts even if they need no more signatures, because they may have to be rebased onto a
         later directory. This happens in two cases. Another directory may be committed first for the same epoch. Or the

@@ -17,14 +17,15 @@ from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.assembly import Assembly, assemble_block, count_fitting, time_before_beat
-from agentworld_core.ledger.block import Execution, HeaderInput, reissue_block
+from agentworld_core.ledger.block import HeaderInput, reissue_block
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
 from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, describe_omission, omission_of
 from agentworld_core.ledger.pacing import BlockSizer, SlowLeaderDetector
-from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory, Round, WorldBlock
+from agentworld_core.messages import ActionEnvelope, Directory, Round
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.loading import warm_up
+from agentworld_node.consensus.priority import PROCESS_CLOCK
 
 log = logging.getLogger(__name__)
 
@@ -47,15 +48,13 @@ class BlockPlan:
 
 @dataclass(frozen=True, kw_only=True)
 class BuiltBlock:
-    """A signed block with its batch of actions and its execution result.
+    """An assembled block, and what the proposer must do besides proposing it.
 
     ``omissions`` lists the actions and the timer event (beat) that were left out because executing them crashed or
     timed out.
     """
 
-    block: WorldBlock
-    batch: ActionBatch
-    execution: Execution
+    assembly: Assembly
     omissions: tuple[Omission, ...]
     #: the proposer has been too slow for a while, and should release the sequencer lease
     should_step_down: bool = False
@@ -93,21 +92,15 @@ class BlockBuilder:
         """Execute and sign the next block, with as many of the planned actions as fit into it."""
         if chain.sandbox is not None:
             warm_up(chain.tree, chain.sandbox)  # otherwise compiling a module would count toward an action's deadline
-        started_ms, started_cpu = monotonic_ms(), time.process_time()
+        started_ms, started_cpu_ms = monotonic_ms(), PROCESS_CLOCK.cpu_ms()
         assembly = _assemble(chain, plan.actions, plan.header, signer, plan.directory)
         now_ms = monotonic_ms()
         self._sizer.record(assembly, waiting=plan.waiting)
         self._actions_first = assembly.beat_only
         omissions = (*self._record_failures(assembly, now_ms), *plan.skipped)[:MAX_OMISSIONS]
-        wall_ms, cpu_ms = now_ms - started_ms, int((time.process_time() - started_cpu) * 1000)
+        wall_ms, cpu_ms = now_ms - started_ms, PROCESS_CLOCK.cpu_ms() - started_cpu_ms
         step_down = self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=assembly.failures)
-        built = BuiltBlock(
-            block=assembly.block,
-            batch=assembly.batch,
-            execution=assembly.execution,
-            omissions=omissions,
-            should_step_down=step_down,
-        )
+        built = BuiltBlock(assembly=assembly, omissions=omissions, should_step_down=step_down)
         self._slow_block = built if wall_ms > DEADLINE_MS else None
         return built
 
@@ -119,13 +112,14 @@ class BlockBuilder:
         Such a block has probably missed its round. Building it again would take just as long, and could miss every
         round. Return None if there is no such block, or if the signing key or the membership change differs.
         """
-        slow = self._slow_block
-        if slow is None or (slow.block.height, slow.block.key_id) != (header.height, header.key_id):
+        if self._slow_block is None:
             return None
-        if slow.batch.directory != directory:
+        slow = self._slow_block.assembly
+        if (slow.block.height, slow.block.key_id, slow.batch.directory) != (header.height, header.key_id, directory):
             return None
         block, batch, execution = reissue_block(slow.batch, slow.execution, Round(header.term, header.attempt), signer)
-        return BuiltBlock(block=block, batch=batch, execution=execution, omissions=slow.omissions)
+        reissued = dataclasses.replace(slow, block=block, batch=batch, execution=execution)
+        return BuiltBlock(assembly=reissued, omissions=self._slow_block.omissions)
 
     def _skip_set_aside(
         self, actions: Sequence[ActionEnvelope], now_ms: int

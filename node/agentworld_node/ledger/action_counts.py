@@ -48,6 +48,7 @@ class ActionCounts:
 
     def _read_span(self, start: int) -> Counts:
         counts = self._read(start, start + SPAN_BLOCKS)
+        # Pruning may have deleted blocks during the read. Raising keeps the incomplete count out of the cache.
         if start < self._first_height():
             raise _PrunedError(counts)
         return counts

@@ -5755,7 +5755,7 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
-                  description: One party of a shared world, as observed by the nodes of this party.
+                  description: One party of a shared world, as observed by the nodes that this World resource runs.
                   type: object
                   required: [name]
                   properties:

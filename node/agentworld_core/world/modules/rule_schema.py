@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.parsing import read_json
+from agentworld_core.world.modules.apply import STEP_BEAT
+from agentworld_core.world.modules.parsing import kind_matches, read_json
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _JSON_TYPE_NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
@@ -30,11 +31,28 @@ def script_error(name: str, line: int, message: str, remedy: str) -> InvalidFiel
 
 def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call]]:
     """Yield each function that is decorated with ``@on(...)``, together with that decorator call."""
-    for rule in ast.walk(tree):
-        if isinstance(rule, ast.FunctionDef):
-            for call in rule.decorator_list:
-                if isinstance(call, ast.Call) and ast.unparse(call.func) in ("on", "agentworld.on"):
-                    yield rule, call
+    return ((rule, call) for rule, decorator, call in _decorated_functions(tree) if decorator == "on")
+
+
+def rules_triggered_by(tree: ast.AST, kind: str) -> list[ast.FunctionDef]:
+    """Return the functions whose ``@on``, ``@on_event`` or ``@every_beat`` matches a kind of action or event."""
+    rules = []
+    for rule, decorator, call in _decorated_functions(tree):
+        match decorator, call.args:
+            case "every_beat", _ if kind == STEP_BEAT:
+                rules.append(rule)
+            case "on" | "on_event", [ast.Constant(str(pattern))] if kind_matches(pattern, kind):
+                rules.append(rule)
+    return list(dict.fromkeys(rules))
+
+
+def _decorated_functions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, str, ast.Call]]:
+    """Yield a function, the decorator's name without ``agentworld.``, and its call, for each called decorator."""
+    for function in ast.walk(tree):
+        if isinstance(function, ast.FunctionDef):
+            for call in function.decorator_list:
+                if isinstance(call, ast.Call):
+                    yield function, ast.unparse(call.func).removeprefix("agentworld."), call
 
 
 def parameters_in(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None]]:

@@ -31,80 +31,91 @@ DEFAULT_HOST = "127.0.0.1"
 GATEWAY_TIMEOUT_SECONDS = 20
 """How long to retry an unreachable gateway before the model receives an error."""
 
+AgentIds = Annotated[
+    list[str],
+    typer.Option(
+        "--agent",
+        "-a",
+        metavar="ID",
+        help="The agent's ID. With --http, repeat the option or separate several IDs with commas.",
+    ),
+]
+HttpPort = Annotated[
+    int | None,
+    typer.Option(
+        "--http",
+        min=0,
+        max=65535,
+        metavar="PORT",
+        help="Serve HTTP on this port. Use 0 for any free port.",
+    ),
+]
+Host = Annotated[
+    str, typer.Option(metavar="ADDRESS", help="The IP address to listen on. Any but loopback requires --tokens.")
+]
+AllowedHosts = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME",
+        help="A host name that clients use in the URL, such as a Service. Repeat it or separate names with commas.",
+    ),
+]
+TokenDir = Annotated[
+    Path | None,
+    typer.Option(
+        "--tokens",
+        metavar="DIR",
+        help="Read each agent's token from the file DIR/ID, follow changes of the files, and print no tokens.",
+    ),
+]
+KeyFile = Annotated[
+    Path | None,
+    typer.Option("--key", "-k", metavar="FILE", help="A private key file. Default: a stored key for each agent."),
+]
+TranscriptDir = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="DIR", help="Write each agent's transcript to this directory, and store its hash in the ledger."
+    ),
+]
+ModelName = Annotated[str, typer.Option(metavar="NAME", help="The name of the model, to be noted in the transcript.")]
+CallRate = Annotated[
+    int,
+    typer.Option(
+        "--rate-limit", min=1, help="Tool calls per second for each agent, with bursts of four times as many."
+    ),
+]
+RefusalsAsResults = Annotated[
+    bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
+]
+ToolPatterns = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="PATTERN",
+        help="Offer only these tools, such as look,town_*. A leading - excludes, as in -speak. Default: all tools.",
+    ),
+]
+Renew = Annotated[
+    bool,
+    typer.Option("--renew", help="Revoke the agents' tokens and print new tokens. Without --http, exit afterward."),
+]
+
 
 @command(app)
 async def mcp(
-    agents: Annotated[
-        list[str],
-        typer.Option(
-            "--agent",
-            "-a",
-            metavar="ID",
-            help="The agent's ID. With --http, repeat the option or separate several IDs with commas.",
-        ),
-    ],
+    agents: AgentIds,
     *,
-    port: Annotated[
-        int | None,
-        typer.Option(
-            "--http",
-            min=0,
-            max=65535,
-            metavar="PORT",
-            help="Serve HTTP on this port. Use 0 for any free port.",
-        ),
-    ] = None,
-    host: Annotated[
-        str, typer.Option(metavar="ADDRESS", help="The IP address to listen on. Any but loopback requires --tokens.")
-    ] = DEFAULT_HOST,
-    allow_host: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="NAME",
-            help="A host name that clients use in the URL, such as a Service. Repeat it or separate names with commas.",
-        ),
-    ] = None,
-    token_dir: Annotated[
-        Path | None,
-        typer.Option(
-            "--tokens",
-            metavar="DIR",
-            help="Read each agent's token from the file DIR/ID, follow changes of the files, and print no tokens.",
-        ),
-    ] = None,
-    key: Annotated[
-        Path | None,
-        typer.Option("--key", "-k", metavar="FILE", help="A private key file. Default: a stored key for each agent."),
-    ] = None,
-    record: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="DIR", help="Write each agent's transcript to this directory, and store its hash in the ledger."
-        ),
-    ] = None,
-    model: Annotated[
-        str, typer.Option(metavar="NAME", help="The name of the model, to be noted in the transcript.")
-    ] = "",
-    limit: Annotated[
-        int,
-        typer.Option(
-            "--rate-limit", min=1, help="Tool calls per second for each agent, with bursts of four times as many."
-        ),
-    ] = 5,
-    refusals_as_results: Annotated[
-        bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
-    ] = False,
-    tools: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="PATTERN",
-            help="Offer only these tools, such as look,town_*. A leading - excludes, as in -speak. Default: all tools.",
-        ),
-    ] = None,
-    renew: Annotated[
-        bool,
-        typer.Option("--renew", help="Revoke the agents' tokens and print new tokens. Without --http, exit afterward."),
-    ] = False,
+    port: HttpPort = None,
+    host: Host = DEFAULT_HOST,
+    allow_host: AllowedHosts = None,
+    token_dir: TokenDir = None,
+    key: KeyFile = None,
+    record: TranscriptDir = None,
+    model: ModelName = "",
+    limit: CallRate = 5,
+    refusals_as_results: RefusalsAsResults = False,
+    tools: ToolPatterns = None,
+    renew: Renew = False,
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
 ) -> None:

@@ -16,7 +16,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import MAX_STATE_BYTES, FirstState, embedded_state, export_fork_state
 from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, genesis_hash, genesis_state
 from agentworld_core.ledger.snapshot import StateChunk
-from agentworld_core.ledger.solo import solo_block, solo_genesis
+from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules import capacity
@@ -44,6 +44,7 @@ from agentworld_core.world.state import (
     SeedRecord,
     read_meta,
 )
+from tests.solo import solo_block
 from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.ledger.test_genesis_modules import CODE, a_sandbox, module_manifest, padded_code
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world

@@ -12,8 +12,9 @@ from agentworld_core.codec import decode_value
 from agentworld_core.hashing import digest
 from agentworld_core.ledger.block import HeaderInput, block_hash_of, execute
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
-from agentworld_core.ledger.solo import solo_block, solo_genesis
+from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.planning.topology import NEW_WORLD
+from tests.solo import solo_block
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld
 
