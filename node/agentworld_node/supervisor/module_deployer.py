@@ -27,6 +27,7 @@ from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, module_status
+from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.module_spec import MANUAL
@@ -39,8 +40,6 @@ from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, Wo
 from agentworld_node.supervisor.world_dir import WorldDir
 
 log = logging.getLogger(__name__)
-
-STEP_TIMEOUT_SECONDS = 60.0
 
 
 class ModuleDeployer:
@@ -101,8 +100,8 @@ class ModuleDeployer:
         state = ModuleState(name=item.resource.name if item else module_id, module_id=module_id)
         if module_id in self._states:
             computed_for, state = self._states[module_id]
-            spec = self._declared().world.spec
-            has_resumed = state.reason in (reasons.HIBERNATED, reasons.PAUSED) and not (spec.hibernated or spec.paused)
+            was_suspended = state.reason in (reasons.HIBERNATED, reasons.PAUSED)
+            has_resumed = was_suspended and find_suspension(self._declared().world) is None
             if computed_for == item and not has_resumed:
                 return state
         message = "the module is being built and deployed" if item else "the module is being deactivated"
@@ -171,26 +170,24 @@ class ModuleDeployer:
             self._store.update(module_id, checkpoint=checkpoint)
 
         declared = self._declared()
-        if declared.world.spec.hibernated:
-            return Blocked(reasons.HIBERNATED, "the World is hibernated; set spec.hibernated to false to continue")
-        if declared.world.spec.paused:
-            return Blocked(reasons.PAUSED, "the World is paused; set spec.paused to false to continue")
+        if suspension := find_suspension(declared.world):
+            return suspension
         node = next((node for node in world.nodes if node.phase == "Voting"), None)
         if node is None or world.phase != "Running":
-            return Blocked(reasons.DEPLOYING, "waiting for the world to have a quorum")
+            return waiting_for_quorum(declared.world)
         signers = governance_signers(self._world_dir, declared.topology())
         stored = self._store.record(module_id).checkpoint
         endpoint = find_endpoint(self._world_dir.folder, node.node_id, client_port=urlsplit(node.url).port or 0)
         client = GatewayClient(endpoint.url, credentials=endpoint.credentials)
         try:
-            async with asyncio.timeout(STEP_TIMEOUT_SECONDS), client:
+            async with client:
                 if module is None:
-                    return await deactivate_module(client, module_id, signers=signers, checkpoint=stored, save=save)
-                return await deploy_module(
-                    client, module, signers=signers, manual=manual, revision=revision, checkpoint=stored, save=save
-                )
-        except TimeoutError:
-            return Blocked(reasons.DEPLOYING, f"retrying, because {node.url} did not commit the change in time")
+                    step = deactivate_module(client, module_id, signers=signers, checkpoint=stored, save=save)
+                else:
+                    step = deploy_module(
+                        client, module, signers=signers, manual=manual, revision=revision, checkpoint=stored, save=save
+                    )
+                return await run_step(step, declared.world)
         except AgentWorldError as error:
             return Blocked(reasons.DEPLOYING, f"retrying after an error: {error}")
 

@@ -21,6 +21,7 @@ from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, describe_deployment
+from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
@@ -39,9 +40,6 @@ from agentworld_operator.resources.objects import Object, digest_of, files_of, i
 from agentworld_operator.resources.status import conditions_of
 
 log = logging.getLogger(__name__)
-
-STEP_TIMEOUT_SECONDS = 60.0
-"""The time limit for one module's turn on the ledger. The next turn continues where it stopped."""
 
 FOLLOW_UP_SECONDS = 1.0
 RETRY_SECONDS = 10.0
@@ -108,10 +106,8 @@ def _parse_running_world(raw_world: Object) -> World | Blocked:
     except InvalidManifest:
         return invalid
     assert isinstance(world, World)
-    if world.spec.paused:
-        return Blocked(reason=reasons.PAUSED, message=f"{prefix} has spec.paused set")
-    if world.spec.hibernated:
-        return Blocked(reason=reasons.HIBERNATED, message=f"{prefix} has spec.hibernated set")
+    if suspension := find_suspension(world):
+        return suspension
     ready = conditions_of(raw_world).get(reasons.READY, {})
     if ready.get("reason") == reasons.INVALID_SPEC and ready.get("observedGeneration") == world.metadata.generation:
         return invalid
@@ -223,23 +219,17 @@ class _Reconcile:
 
     async def _run_on_ledger(self, module_id: str, step: Callable[..., Awaitable[Deployment]]) -> Deployment | Blocked:
         """Call a deployment step with a node client, the governance keys and the module's checkpoint."""
-        access, world = self._access, self._world.name
+        access = self._access
         client = None if access is None else await connect_to_ledger(self._context, access)
         if access is None or client is None:
-            message = f"waiting for a voting validator of World {world}; see its conditions"
-            return Blocked(reason=reasons.WORLD_NOT_READY, message=message)
+            return waiting_for_quorum(self._world)
 
         async def save(checkpoint: str) -> None:
             await self._store.update_record(module_id, genesis_hash=access.genesis_hash, checkpoint=checkpoint)
 
         record = self._store.record(module_id)
         checkpoint = record.checkpoint if record.genesis_hash == access.genesis_hash else ""
-        try:
-            async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
-                return await step(client, signers=access.signers, checkpoint=checkpoint, save=save)
-        except TimeoutError:
-            message = f"World {world} did not commit the change within {STEP_TIMEOUT_SECONDS:g} s; see its conditions"
-            return Blocked(reason=reasons.WORLD_NOT_READY, message=message)
+        return await run_step(step(client, signers=access.signers, checkpoint=checkpoint, save=save), self._world)
 
     async def _offer_download(self, built: BuiltModule) -> str:
         """Store a built module for the holders of offline keys, and return the command that fetches it."""

@@ -145,3 +145,12 @@ async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Pa
     assert [item.phase for item in supervisor._modules.with_modules(supervisor.state).modules] == ["Waiting"]
     apply(supervisor, world(1))
     assert [item.phase for item in supervisor.state.modules] == ["Progressing"]
+
+
+async def test_a_module_without_a_quorum_has_the_same_reason_as_on_kubernetes(tmp_path: Path) -> None:
+    ModuleStore(WorldDir(tmp_path)).update("town")
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1))
+    await supervisor._modules.run_pass(supervisor.state)
+    (waiting,) = supervisor._modules.with_modules(supervisor.state).modules
+    assert (waiting.phase, waiting.reason) == ("Progressing", "WorldNotReady")
