@@ -32,6 +32,9 @@ RERUN_WITH_NATIVE = (
 )
 """These tests execute whole worlds or modules, for which the native package replaces much of the code."""
 
+NEED_THE_USERS_CACHE = ("tests/cluster/", "tests/e2e/", "tests/install/", "tests/integration/test_bench.py")
+"""These tests find the local cluster, or the caches of pip and Go, in the user's cache directory."""
+
 # Settings of the developer's shell or of a CI service that change what commands do or print. They are removed before
 # the tests are imported, because Typer and Rich read some of them at import time.
 for _name in (
@@ -72,6 +75,15 @@ def no_worlds_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """Use a temporary data directory, so that commands do not find the developer's own worlds."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("share")))
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_modules_of_ones_own(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Keep compiled modules in build/cache, where all workers and stages find them, and out of the user's cache."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not request.node.nodeid.startswith(NEED_THE_USERS_CACHE):
+            patch.setenv("XDG_CACHE_HOME", str(TESTS.parent / "build/cache"))
         yield
 
 

@@ -51,7 +51,8 @@ ENVIRONMENT = {
     "AGENTWORLD_DEBUG": "If set to `1`, an unexpected error prints its traceback.",
     "AGENTWORLD_KEY_SEED_FILE": "A file with a secret seed. Agent keys are derived from it instead of being stored.",
     "XDG_DATA_HOME": "Worlds and agent keys are stored in its `agentworld` subdirectory. Default: `~/.local/share`.",
-    "XDG_CACHE_HOME": "Base directory of the cache for compiled rules. Default: `~/.cache`.",
+    "XDG_CACHE_HOME": "Base directory of the cache for compiled rules, which local nodes, commands and in-process"
+    " worlds share. Default: `~/.cache`. The cache has up to 256 MiB, and may be deleted at any time.",
     "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY": (
         "Bucket credentials for `restore` and `fork --bucket`, if no Secret is given with `--file`. Temporary"
         " credentials (`AWS_SESSION_TOKEN`) are not supported."

@@ -16,6 +16,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 ALIASES = {
+    "agentworld.modules:content_id": "agentworld_core.hashing:content_id",
     "agentworld_client.agent:SHORTEST_PAUSE": "agentworld_client.gateway:SHORTEST_PAUSE",
     "agentworld_client.agent_keys:user_folder": "agentworld_client.util.files:user_data_dir",
     "agentworld_client.archive": "agentworld_client.audit.archive",

@@ -8,16 +8,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.compiled_modules import is_script, manifest_files, read_compiled, read_object
 from agentworld_client.governance import manifest_for
+from agentworld_client.util.input_files import read_file
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
-from agentworld_core.world.modules.description import SUFFIX, embed_description
+from agentworld_core.world.modules.description import SUFFIX
 from agentworld_core.world.modules.manifest import ENTRIES
-from agentworld_core.world.modules.parsing import read_json
-from agentworld_node.util.input_files import read_file
-
-MANIFEST = "manifest.json"
 
 _IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
 
@@ -29,11 +27,6 @@ class ModuleFile:
     code: bytes
     manifest: dict[str, Any]
     script: str = ""
-
-
-def is_script(file: Path) -> bool:
-    """Return whether a file is a Python rules script, which must be compiled before use."""
-    return file.suffix.lower() == ".py"
 
 
 def read_code(file: Path) -> bytes:
@@ -68,23 +61,17 @@ def read_module(
 ) -> ModuleFile:
     """Load and validate a module and its manifest. Raises InvalidField if no world would accept it.
 
-    Unless ``manifest`` is given, the manifest of ``lake.wasm`` is ``lake.json`` or else ``manifest.json``. If
-    ``lake.description.json`` exists, it is embedded in the code.
+    ``manifest`` replaces the manifest of a script, or the one next to a compiled module.
     """
     if is_script(file):
         built = build(file, parameters)
         declared = built.manifest if manifest is None else read_object(manifest, "--manifest")
         return dataclasses.replace(built, manifest=manifest_for(built.code, declared))
-    code = read_file(file, field="FILE")
-    full_manifest = manifest_for(code, read_object(manifest or _find_manifest(file), "--manifest"))
+    code, full_manifest = read_compiled(file, manifest, field="FILE", manifest_field="--manifest")
     # Uploaded code stays in the ledger forever, so we reject an invalid module here.
     from agentworld_sandbox import WasmSandbox
 
-    WasmSandbox().check(code, (ENTRIES[str(full_manifest["kind"])],))
-    if (description_file := file.with_suffix(SUFFIX)).exists():
-        code, full_manifest = embed_description(
-            code, full_manifest, read_file(description_file, field="FILE"), file=description_file.name
-        )
+    WasmSandbox.with_user_cache().check(code, (ENTRIES[str(full_manifest["kind"])],))
     return ModuleFile(code, full_manifest)
 
 
@@ -105,7 +92,7 @@ def dependency_files(file: Path) -> list[Path]:
     manifest and description files.
     """
     if not is_script(file):
-        return [file.with_suffix(".json"), file.with_name(MANIFEST), file.with_suffix(SUFFIX)]
+        return [*manifest_files(file), file.with_suffix(SUFFIX)]
     files = [file]
     for path in files:  # The list grows during the loop, so indirect imports are scanned too.
         try:
@@ -116,25 +103,3 @@ def dependency_files(file: Path) -> list[Path]:
         siblings = dict.fromkeys(file.with_name(f"{name.split()[0]}.py") for name in names if name.strip())
         files += [path for path in siblings if path not in files]
     return files[1:]
-
-
-def _find_manifest(file: Path) -> Path:
-    """Return the path of the manifest next to a WebAssembly file, or raise InvalidField if there is none."""
-    manifest_file = next(
-        (path for path in (file.with_suffix(".json"), file.with_name(MANIFEST)) if path.exists()), None
-    )
-    if manifest_file is None:
-        expected = file.with_suffix(".json")
-        remedy = f"create {expected.name}, or specify another manifest file"
-        raise InvalidField(
-            f"is required because there is no {expected.name} next to {file}", field="--manifest", remedy=remedy
-        )
-    return manifest_file
-
-
-def read_object(path: Path, field: str) -> dict[str, Any]:
-    """Read a file that must contain a JSON object, or raise InvalidField."""
-    document = read_json(read_file(path, field=field), field)
-    if not isinstance(document, dict):
-        raise InvalidField("must be a JSON object", field=field, value=path)
-    return document

@@ -57,7 +57,7 @@ from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
-from agentworld_sandbox import WasmSandbox
+from agentworld_node.util.lazy_sandbox import LazySandbox
 
 __all__ = ["Observer", "Origin", "SyncReport", "observe"]
 
@@ -315,7 +315,7 @@ async def observe(
         node = Node(
             config,
             network=network,
-            sandbox=WasmSandbox(folder / "native-modules"),
+            sandbox=LazySandbox(folder),
             executes_all=replay,
             access_file=access,
         )

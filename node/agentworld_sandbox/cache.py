@@ -13,6 +13,7 @@ import contextlib
 import logging
 import os
 import stat
+import time
 from pathlib import Path
 
 from agentworld_client.util.files import atomic_writer
@@ -24,6 +25,23 @@ _log = logging.getLogger(__name__)
 
 _MAGIC = b"agentworld native 1\n"
 _SUFFIX = ".native"
+_ABANDONED_SECONDS = 600
+"""The age at which a temporary file is deleted. A younger one may belong to a process that is still writing it."""
+
+
+def user_cache_folder() -> Path | None:
+    """Return the cache directory that all of this user's processes share, or None if the user has none.
+
+    That is the case without a writable home directory. It is also the case if another user owns the place, as under
+    ``sudo`` with the caller's HOME. That user could replace our directory, and could not use it afterwards.
+    """
+    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    if not os.path.isabs(base):
+        return None
+    folder = Path(base, "agentworld", "native-modules")
+    existing = next(path for path in folder.parents if os.path.exists(path))  # Path.exists may raise
+    is_usable = existing.stat().st_uid in (os.geteuid(), 0) and os.access(existing, os.W_OK | os.X_OK)
+    return folder if is_usable else None
 
 
 class MachineCodeCache:
@@ -106,7 +124,7 @@ class MachineCodeCache:
         """Delete the least recently used files until ``size`` more bytes fit within the limit."""
         files = []
         for entry in os.scandir(self._directory):
-            with contextlib.suppress(FileNotFoundError):  # another node that shares the directory has deleted it
+            with contextlib.suppress(FileNotFoundError):  # another process that shares the directory has deleted it
                 files.append((entry.stat(follow_symlinks=False), entry.path))
         files.sort(key=lambda item: (item[0].st_mtime_ns, item[1]))
         total = sum(item[0].st_size for item in files)
@@ -119,7 +137,7 @@ class MachineCodeCache:
 
 
 def _secure_directory(directory: Path) -> None:
-    """Create the cache directory if necessary, restrict it to the current user, and delete temporary files.
+    """Create the cache directory if necessary, restrict it to the current user, and delete old temporary files.
 
     If its mode was not 0700, all files are deleted, because another user may have written them. Raises InvalidField if
     the directory cannot be used.
@@ -139,7 +157,8 @@ def _secure_directory(directory: Path) -> None:
                 os.unlink(entry.path)
         for leftover in directory.glob(".*"):
             with contextlib.suppress(FileNotFoundError):
-                leftover.unlink()
+                if leftover.lstat().st_mtime < time.time() - _ABANDONED_SECONDS:
+                    leftover.unlink()
     except OSError as error:
         message = f"cannot be used: {reason_of(error)}"
         raise InvalidField(message, field="cache_folder", value=directory, remedy=remedy_of(error)) from error

@@ -22,17 +22,6 @@ def no_waiting_for_the_disk() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="module", autouse=True)
-def no_modules_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep compiled modules out of the user's cache directory.
-
-    This applies only to unit tests, because cluster tests need the binaries in the real cache.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.getbasetemp() / "cache"))
-        yield
-
-
 @pytest.fixture
 def silent_address() -> Iterator[str]:
     """Yield the ``host:port`` of a socket that is bound but not listening, so that it refuses every connection."""

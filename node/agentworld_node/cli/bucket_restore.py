@@ -20,6 +20,7 @@ from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
 from agentworld_client.util.ca_bundle import parse_ca_bundle
+from agentworld_client.util.input_files import read_file
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretName
@@ -33,7 +34,6 @@ from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.supervisor.manifests import ca_bundle_in, documents_in, secret_entries
 from agentworld_node.supervisor.restore import RestorePlan, build_restore_manifests, plan_restore, restore_world
-from agentworld_node.util.input_files import read_file
 
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
 _CREDENTIALS_REMEDY = "use -f to pass a Secret that contains accessKeyId and secretAccessKey"

@@ -17,6 +17,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
+from agentworld_client.util.input_files import read_file
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
@@ -26,7 +27,6 @@ from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.util.input_files import read_file
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
 
@@ -106,7 +106,7 @@ async def _run(
             raise InvalidField("must differ from http_port", field="--internal-port", value=internal_port)
         access = AccessFile(access_path, internal_port=internal_port, identity=load(Path(settings.identity_file)))
     tune_garbage_collector()
-    sandbox = LazySandbox(Path(settings.data_folder) / "native-modules")
+    sandbox = LazySandbox(Path(settings.data_folder))
     progress = StartupProgress()
     with StartupServer(settings, progress, access) as startup_server:
         try:

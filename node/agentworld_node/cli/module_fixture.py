@@ -7,6 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 from agentworld_client.util.files import write_atomically
+from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.state_reader import READABLE, StateReader
@@ -14,7 +15,6 @@ from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_node.cli.json_values import parse, render
-from agentworld_node.util.input_files import read_file
 
 _FIELD = "--world"
 

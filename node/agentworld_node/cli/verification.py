@@ -8,11 +8,11 @@ from agentworld_node.cli.output import print_pairs
 
 
 def new_sandbox() -> Sandbox:
-    """Create the WebAssembly sandbox that runs a world's modules during a replay."""
+    """Create the WebAssembly sandbox in which a command checks modules or replays blocks."""
     # Imported lazily, because most commands run no module.
     from agentworld_sandbox import WasmSandbox
 
-    return WasmSandbox()
+    return WasmSandbox.with_user_cache()
 
 
 def print_verification_report(report: VerificationReport, *, pinned: bool) -> None:

@@ -43,7 +43,8 @@ def load_genesis_modules(world: LoadedManifest, config_maps: Iterable[ConfigMap]
     # Imported lazily, so that the WebAssembly engine is loaded only if there is code to validate.
     from agentworld_sandbox import WasmSandbox
 
-    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
+    sandbox = WasmSandbox.with_user_cache()
+    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=sandbox)
     if problems:
         raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
     return modules

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from agentworld_client.util.ca_bundle import parse_ca_bundle
+from agentworld_client.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
@@ -25,7 +26,6 @@ from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
 from agentworld_node.supervisor.access_secrets import access_entries
 from agentworld_node.supervisor.source_dirs import read_source_dir
-from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
 
 MAX_FILE_BYTES = 4 * 1024 * 1024

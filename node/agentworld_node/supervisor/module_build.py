@@ -8,10 +8,11 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from agentworld_client.compiled_modules import MANIFEST, find_manifest, is_script
 from agentworld_client.util.os_errors import reason_of
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.module_files import MANIFEST, is_script, read_module
+from agentworld_node.module_files import read_module
 
 
 def build_source(files: Mapping[str, bytes], entry: str, parameters: Mapping[str, object]) -> BuiltModule:
@@ -37,18 +38,20 @@ def build_directory(directory: Path, entry: str, parameters: Mapping[str, object
     if entry not in names:
         remedy = f"add it, or set spec.source.entry to one of its files: {', '.join(names[:16]) or 'it has none'}"
         raise BuildFailed(f"the source has no file {entry}", remedy=remedy)
-    own_manifest = file.with_suffix(".json").name
-    manifest = own_manifest if own_manifest in names else MANIFEST
+    manifest = find_manifest(file)
     if not is_script(file):
         if parameters:
             raise BuildFailed(f"{entry} is not Python source, so it has no parameters", remedy="remove spec.parameters")
-        if manifest not in names:
+        if manifest is None:
+            own_manifest = file.with_suffix(".json").name
             raise BuildFailed(f"{entry} has no manifest", remedy=f"add {own_manifest} or {MANIFEST} to the source")
     try:
         # Kubernetes sorts the keys of maps. Sorting them here gives the same code from a local manifest.
         module = read_module(file, parameters=json.loads(json.dumps(dict(parameters), sort_keys=True)))
     except AgentWorldError as error:
-        message = str(error).replace(f"{directory}{os.sep}", "").replace("--manifest", manifest)
+        message = str(error).replace(f"{directory}{os.sep}", "")
+        if manifest is not None:
+            message = message.replace("--manifest", manifest.name)
         names_file = any(name in message for name in names)
         raise BuildFailed(message if names_file else f"{entry}: {message}") from error
     return BuiltModule(module.code, module.manifest, is_script(file))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class LazySandbox:
-    """A thread-safe proxy that creates a WasmSandbox on first use. ``cache_folder`` holds its compiled modules."""
+    """A thread-safe proxy that creates a WasmSandbox on first use, for the node with this data directory."""
 
-    def __init__(self, cache_folder: Path):
-        self._cache_folder = cache_folder
+    def __init__(self, data_dir: Path):
+        self._data_dir = data_dir
         self._lock = threading.Lock()
         self._instance: WasmSandbox | None = None
 
@@ -43,5 +44,16 @@ class LazySandbox:
             if self._instance is None:
                 from agentworld_sandbox import WasmSandbox
 
-                self._instance = WasmSandbox(self._cache_folder)
+                self._instance = WasmSandbox(_choose_cache_folder(self._data_dir))
             return self._instance
+
+
+def _choose_cache_folder(data_dir: Path) -> Path:
+    """Return the user's cache, so that the nodes and commands on a machine compile a module only once.
+
+    A node falls back to its data directory if the user has no cache, and in a pod, whose home is lost with the pod.
+    """
+    from agentworld_sandbox.cache import user_cache_folder
+
+    shared = None if "KUBERNETES_SERVICE_HOST" in os.environ else user_cache_folder()
+    return shared or data_dir / "native-modules"

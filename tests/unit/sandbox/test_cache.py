@@ -170,6 +170,9 @@ def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path: Path) -> 
     MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     (folder / ".abc.native.12345678").write_bytes(b"half")
     MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
+    assert only_file(folder).read_bytes() == b"half", "another process may still be writing it"
+    os.utime(only_file(folder), (0, 0))
+    MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     assert list(folder.iterdir()) == []
 
 

@@ -18,6 +18,7 @@ from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import format_utc
 from agentworld_client.util.files import atomic_writer
+from agentworld_client.util.input_files import read_file
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of
@@ -26,7 +27,6 @@ from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import Output, print_json, print_line
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, OutputOption
 from agentworld_node.cli.output import print_pairs, value_text
-from agentworld_node.util.input_files import read_file
 
 PAGE_SIZE = 256
 POLL_SECONDS = 1.0

@@ -17,6 +17,7 @@ from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
+from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
 from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory
@@ -28,7 +29,6 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, S
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.world_sources import open_source
-from agentworld_node.util.input_files import read_file
 
 directory_app = command_group(
     "directory", "Show, verify and restore the membership directory, the signed list of validators and their keys."

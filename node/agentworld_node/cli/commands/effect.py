@@ -15,6 +15,7 @@ from agentworld_client import keys as key_files
 from agentworld_client.agent import connect
 from agentworld_client.effects import EffectWorker, read_effect, read_params, waiting_effects
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.input_files import decode_argument
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, command, command_group
@@ -22,7 +23,6 @@ from agentworld_node.cli.governance.keys import governance_signers
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, AgentOption, Gateway
 from agentworld_node.cli.output import console, print_pairs, print_rows
-from agentworld_node.util.input_files import decode_argument
 
 effect_app = command_group(
     "effect", "List and settle effects, which are operations outside the world that modules request."

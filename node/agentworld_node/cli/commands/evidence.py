@@ -16,6 +16,7 @@ import typer
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
+from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import decode, encode, schema_number
 from agentworld_core.consensus.equivocation import check_equivocation, evidence_id, offender_of, phase_name
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Unauthorized
@@ -29,7 +30,6 @@ from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import print_pairs, print_rows
 from agentworld_node.cli.world_sources import open_source
-from agentworld_node.util.input_files import read_file
 
 evidence_app = command_group(
     "evidence", "List and verify proofs of equivocation, which show that a validator voted twice."

@@ -19,6 +19,7 @@ import typer
 from agentworld_client import keys as key_files
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.input_files import decode_argument, read_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash
@@ -42,7 +43,6 @@ from agentworld_node.cli.governance.signing_prompt import confirm, own_directory
 from agentworld_node.cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
 from agentworld_node.supervisor.world_dir import WorldDir
-from agentworld_node.util.input_files import decode_argument, read_file
 
 governance_app = command_group(
     "governance", "Prepare, sign and submit membership changes and key revocations. Signing works offline."

@@ -15,11 +15,13 @@ from warnings import catch_warnings
 
 import typer
 
+from agentworld_client.compiled_modules import is_script
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record, subscription_warnings
 from agentworld_client.module_versions import choose_version
 from agentworld_client.util.files import write_atomically
+from agentworld_client.util.input_files import decode_argument, read_file
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.hashing import content_id
@@ -48,9 +50,9 @@ from agentworld_node.cli.module_fixture import StateFixture
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.suggestions import format_command
+from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.module_files import build as build_module
-from agentworld_node.module_files import is_script, parse_parameters, read_code, read_module
-from agentworld_node.util.input_files import decode_argument, read_file
+from agentworld_node.module_files import parse_parameters, read_code, read_module
 
 module_app = command_group(
     "module", "Build and test modules locally, publish them to a world, and list the active modules."
@@ -159,10 +161,8 @@ def pack(
 @command(module_app)
 def check(file: ModuleArgument, entry: Entry = "reduce") -> Answer:
     """Check whether a world would accept this file as a module, and print the hash for its manifest."""
-    from agentworld_sandbox import WasmSandbox
-
     code = read_code(file)
-    sandbox = WasmSandbox()
+    sandbox = new_sandbox()
     sandbox.check(code, (entry,))
     batch_entry = f"{entry}_batch"
     try:
@@ -240,7 +240,7 @@ def _create_caller(code: bytes, fuel: int, world: Readable | None = None) -> _Ca
     """
     from agentworld_sandbox.sandbox import MAX_OUTPUT_BYTES, WasmSandbox
 
-    sandbox = WasmSandbox(max_fuel=fuel, names_functions=True)
+    sandbox = WasmSandbox.with_user_cache(max_fuel=fuel, names_functions=True)
     limits = CallLimits(fuel=fuel, memory_bytes=MAX_MEMORY_BYTES, output_bytes=MAX_OUTPUT_BYTES)
 
     def call(entry: str, call_input: bytes) -> CallResult:

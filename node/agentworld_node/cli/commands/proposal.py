@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld_client.compiled_modules import read_object
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import (
@@ -23,6 +24,7 @@ from agentworld_client.governance import (
     subscription_warnings,
 )
 from agentworld_client.proposal_diff import changes_for_clients
+from agentworld_client.util.input_files import decode_argument
 from agentworld_core.errors import InvalidField, Unauthorized, Unsupported
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
@@ -42,8 +44,6 @@ from agentworld_node.cli.governance.proposals import (
 )
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey
 from agentworld_node.cli.output import console, print_pairs, print_rows
-from agentworld_node.module_files import read_object
-from agentworld_node.util.input_files import decode_argument
 
 proposal_app = command_group(
     "proposal",

@@ -23,6 +23,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.player import PlayerWorld, find_player_key, identify_world
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
+from agentworld_client.util.input_files import decode_argument, read_file, source_name
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope
@@ -36,7 +37,6 @@ from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.node_status import describe_clocks
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
-from agentworld_node.util.input_files import decode_argument, read_file, source_name
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)

@@ -26,6 +26,7 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from agentworld_client.util.extras import native_notice
+from agentworld_client.util.input_files import STANDARD_INPUT, read_file
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
@@ -46,7 +47,6 @@ from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.supervisor import OUTPUT_FILE, Supervisor
 from agentworld_node.supervisor.waiting import until_deployed, until_running
 from agentworld_node.supervisor.world_dir import WorldDir
-from agentworld_node.util.input_files import STANDARD_INPUT, read_file
 from agentworld_node.util.interpreter import check_interpreter
 
 log = logging.getLogger(__name__)

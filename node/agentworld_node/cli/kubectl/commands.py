@@ -16,6 +16,7 @@ import typer
 
 from agentworld_client.errors import GatewayUnreachable, is_tls_failure
 from agentworld_client.util.clock import timestamp, unix_ms
+from agentworld_client.util.input_files import read_file
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
@@ -50,7 +51,6 @@ from agentworld_node.cli.options import (
 )
 from agentworld_node.cli.output import errors
 from agentworld_node.cli.world_view import print_world
-from agentworld_node.util.input_files import read_file
 
 TRANSFER_TIMEOUT_SECONDS = 60.0
 POLL_SECONDS = 1.0

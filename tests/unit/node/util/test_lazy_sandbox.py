@@ -15,13 +15,31 @@ from tests.unit.sandbox.wat import LIMITS, module
 
 
 def test_lazy_sandbox_loads_and_calls_a_module(tmp_path: Path) -> None:
-    sandbox, code = LazySandbox(tmp_path / "native-modules"), module()
+    sandbox, code = LazySandbox(tmp_path), module()
     artifact = content_id(code)
     assert not sandbox.has(artifact)
     sandbox.check(code, ("reduce",))
     sandbox.load(artifact, code)
     assert sandbox.has(artifact)
     assert sandbox.call(ModuleCall(artifact=artifact, entry="reduce", input=b"hello", limits=LIMITS)).output == b"hello"
+
+
+@pytest.mark.parametrize(
+    ("environment", "expected"),
+    [
+        ({}, "cache/agentworld/native-modules"),
+        ({"KUBERNETES_SERVICE_HOST": "127.0.0.1"}, "data/native-modules"),
+        ({"XDG_CACHE_HOME": "not/absolute"}, "data/native-modules"),
+    ],
+    ids=["machine", "pod", "no cache"],
+)
+def test_only_a_node_without_a_lasting_user_cache_compiles_into_its_data_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, environment: dict[str, str], expected: str
+) -> None:
+    for name, value in {"XDG_CACHE_HOME": str(tmp_path / "cache"), **environment}.items():
+        monkeypatch.setenv(name, value)
+    LazySandbox(tmp_path / "data").check(module(), ("reduce",))
+    assert [path.parent for path in tmp_path.rglob("*.native")] == [tmp_path / expected]
 
 
 @pytest.mark.slow

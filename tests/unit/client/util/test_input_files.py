@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.util.input_files import read_file
 from agentworld_core.errors import InvalidField
-from agentworld_node.util.input_files import read_file
 
 
 def test_argument_is_decoded_as_utf_8_in_any_locale() -> None:
     program = (
-        "import sys; from agentworld_node.util.input_files import decode_argument as t; "
+        "import sys; from agentworld_client.util.input_files import decode_argument as t; "
         "print(ascii(t(sys.argv[1], field='x')))"
     )
     ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

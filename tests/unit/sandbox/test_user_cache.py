@@ -1,0 +1,86 @@
+"""One user's processes share their compiled modules, and never use a directory that another user controls."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import wasmtime
+
+from agentworld_core.hashing import content_id
+from agentworld_sandbox import interpreter
+from agentworld_sandbox.cache import user_cache_folder
+
+RULES = "from agentworld import on\n\n@on('lake.fish')\ndef catch(state, action, fish: int):\n    return fish\n"
+# Each step takes another path to a sandbox. The program prints one line for each compilation.
+PROGRAM = """
+import sys, wasmtime
+compile_module = wasmtime.Module.__init__
+wasmtime.Module.__init__ = lambda *arguments: print("COMPILED") or compile_module(*arguments)
+if sys.argv[1] == "world":
+    from agentworld.world import World
+    world = World("lake.py")
+    world.agent("ada").act("lake.fish", fish=1)
+    world.export("run.tar")
+else:
+    from agentworld_node.cli import main
+    main()
+"""
+
+
+@pytest.fixture
+def cache_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    return tmp_path / "cache"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("cache_home")
+def test_commands_and_in_process_worlds_compile_each_binary_once(tmp_path: Path) -> None:
+    def count_compilations(*words: str) -> int:
+        command = [sys.executable, "-c", PROGRAM, *words]
+        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=300).count("COMPILED")
+
+    (tmp_path / "lake.py").write_text(RULES)
+    assert count_compilations("world") == 2  # the interpreter and the module
+    for command in (
+        "module build lake.py",
+        "module check lake.wasm",
+        "types python lake.wasm",
+        "verify --replay run.tar",
+    ):
+        assert count_compilations(*command.split()) == 0, command
+
+
+@pytest.mark.slow
+def test_machine_code_that_the_engine_refuses_is_replaced_by_a_compiled_interpreter(cache_home: Path) -> None:
+    artifact = content_id(Path(interpreter.__file__).with_name("python.wasm").read_bytes())
+    cache = interpreter._open_cache()
+    cache.put(artifact, b"for another CPU")
+    engine, module, _ = interpreter.load_interpreter.__wrapped__()
+    assert "boot" in [export.name for export in module.exports]
+    assert wasmtime.Module.deserialize(engine, cache.get(artifact)).exports
+
+
+def test_the_cache_is_below_the_home_directory_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("XDG_CACHE_HOME")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert user_cache_folder() == tmp_path / ".cache/agentworld/native-modules"
+
+
+def test_a_read_only_home_has_no_cache(cache_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "access", lambda *_: False)  # a mode would not stop root
+    assert user_cache_folder() is None
+
+
+def test_a_cache_directory_of_another_user_is_not_used(cache_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cache_home.mkdir()
+    assert user_cache_folder() is not None
+    if os.geteuid() == 0:
+        os.chown(cache_home, 65534, -1)
+    else:
+        monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert user_cache_folder() is None
