@@ -11,6 +11,11 @@ FROM ${BASE} AS base
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
     PATH=/opt/agent-world/bin:/usr/local/bin:/usr/bin:/bin
+# The official Python images ship no bytecode, and our containers write none. Without this step, every process would
+# compile the standard library again. We never import the excluded directories, and some hold invalid samples.
+RUN python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash \
+      -x '/(site-packages|test|tests|idlelib|lib2to3|tkinter|turtledemo)/' \
+      "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 
 # Create the empty runtime environment, and a separate one for the build tools, so that they stay out of the images.
 # The arguments are pip settings for builds behind a mirror or a private certificate authority. They do not persist in

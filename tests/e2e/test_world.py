@@ -74,6 +74,11 @@ def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: 
     )
 
 
+def test_a_node_does_not_compile_the_standard_library_at_each_start(aurora: RunningWorld) -> None:
+    program = "import asyncio, os; print(os.path.isfile(asyncio.__cached__))"
+    assert aurora.namespace.kubectl("exec", "aurora-0", "--", "python", "-c", program).strip() == "True"
+
+
 def test_commits_resume_in_a_higher_term_after_the_sequencer_is_killed(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:

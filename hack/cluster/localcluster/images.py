@@ -83,7 +83,10 @@ def ensure_base() -> None:
         return
     with step("base image: Debian bookworm with Python"), tempfile.TemporaryDirectory() as staging:
         root = Path(staging, "base.tar")
-        run(["mmdebstrap", "--variant=minbase", "--include=python3,python3-venv,ca-certificates", "bookworm", root])
+        # The official Python image has no bytecode either. With Debian's, tests could not tell if ours lacked it.
+        without_bytecode = '--customize-hook=find "$1/usr/lib" -name "*.pyc" -delete'
+        packages = "--include=python3,python3-venv,ca-certificates"
+        run(["mmdebstrap", "--variant=minbase", packages, without_bytecode, "bookworm", root])
         from_scratch(BASE_IMAGE, root, ["--cmd", "python3"])
 
 
