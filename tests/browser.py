@@ -21,8 +21,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.integration.worlds import until
 from tests.system_packages import provide
+from tests.waiting import until
 
 # JavaScript that wraps ``fetch`` to delay responses. ``Page.hold`` fills in PART and MOST.
 HOLD = """{

@@ -20,8 +20,9 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.timestamp_pb2 import Timestamp
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for
+from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.report import ROOT
+from tests.waiting import wait_until
 
 VERSION = "1.0.1"
 PROGRAMS_DIR = ROOT / f"build/peers/cometbft-{VERSION}"
@@ -61,7 +62,7 @@ class CometBft:
                     f"--p2p.laddr=tcp://{host}:{self._p2p_port}", f"--rpc.laddr=tcp://{host}:{self._rpc_port}",
                 ]  # fmt: skip
                 self._processes.append(start(command, home / "log"))
-            wait_for(self._is_connected, "the CometBFT validators are connected")
+            wait_until(self._is_connected, "the CometBFT validators are connected")
             self.load(rate=1, seconds=3)  # warm-up; the tool sends nothing in its first second
         except BaseException:
             stop_all(self._processes)
@@ -85,8 +86,8 @@ class CometBft:
              "--broadcast-tx-method", "sync", "--endpoints", endpoints],
             check=True, capture_output=True, timeout=120,
         )  # fmt: skip
-        wait_for(lambda: min(self._heights()) > self._measured_height + 1, "CometBFT commits a block")
-        wait_for(self._is_drained, "CometBFT has committed all accepted transactions")
+        wait_until(lambda: min(self._heights()) > self._measured_height + 1, "CometBFT commits a block")
+        wait_until(self._is_drained, "CometBFT has committed all accepted transactions")
         cpu_used = cpu_seconds(pids) - cpu_before
         first_height, self._measured_height = self._measured_height + 1, min(self._heights())
         blocks = [self._block(height) for height in range(first_height, self._measured_height + 1)]

@@ -8,11 +8,12 @@ from statistics import median
 
 from agentworld_core.messages import Parameters
 from tests.bench.cometbft_peer import VERSION, CometBft
-from tests.bench.processes import cpu_seconds, wait_for
+from tests.bench.processes import cpu_seconds
 from tests.bench.report import Result
 from tests.bench.validators import Validators
 from tests.bench.workloads import PLAIN_AGENTS, plain_actions
 from tests.clock import clock
+from tests.waiting import wait_until
 
 VALIDATORS = 4
 BACK_TO_BACK_BLOCKS = Parameters(
@@ -84,7 +85,7 @@ def measure_latency(work_dir: Path, quick: bool) -> list[Result]:
 def measure_beats(work_dir: Path, quick: bool) -> list[Result]:
     """Measure a world without agents, in which a module counts one beat a second."""
     with Validators(work_dir / "world", count=VALIDATORS, modules=[clock()]) as world:
-        wait_for(lambda: min(world.heights()) >= 2, "the module is compiled and beats are committed")
+        wait_until(lambda: min(world.heights()) >= 2, "the module is compiled and beats are committed")
         height_before, bytes_before = max(world.heights()), world.stored_bytes()
         cpu_before, started = cpu_seconds(world.pids), time.monotonic()
         time.sleep(3 if quick else 90)  # polling the validators would add to their CPU time

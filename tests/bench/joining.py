@@ -26,7 +26,7 @@ from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions
 from tests.solo import solo_block
 from tests.unit.node.material import WORLD, make_genesis, signer
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 HEIGHT = 100_000
 PARAMETERS = dataclasses.replace(NEW_WORLD, leaseless=True)

@@ -25,9 +25,10 @@ from agentworld_core.messages import ActionEnvelope, Actions, GenesisModule, Par
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
-from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for
+from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.protection import write_access_file
 from tests.unit.node.material import Material
+from tests.waiting import wait_until
 
 TIMEOUT_SECONDS = 300
 
@@ -87,7 +88,7 @@ class Validators:
                     command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
                 log_file = self.material.folder / f"{name}.log"
                 self._processes.append(start(command, log_file))
-            wait_for(self._are_ready, "the validators are ready", seconds=TIMEOUT_SECONDS)
+            wait_until(self._are_ready, "the validators are ready", seconds=TIMEOUT_SECONDS)
         except BaseException:
             stop_all(self._processes)
             raise
@@ -123,7 +124,7 @@ class Validators:
             raise AssertionError(f"{sender.succeeded} of {count} actions succeeded; last error: {sender.last_error}")
         # A validator outside the quorum may still be executing the last blocks, and that CPU time counts too.
         height = max(self.heights())
-        wait_for(lambda: min(self.heights()) >= height, f"all validators have block {height}")
+        wait_until(lambda: min(self.heights()) >= height, f"all validators have block {height}")
         cpu_used = cpu_seconds(self.pids) - cpu_before
         return LoadRun(committed=count, seconds=seconds, cpu_seconds=cpu_used, latencies=sender.latencies)
 

@@ -7,10 +7,9 @@ import json
 import secrets
 import ssl
 import subprocess
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,12 +19,11 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from agentworld_node.supervisor.ports import free_port
 from tests.chart.crd import FILES, crd
+from tests.waiting import wait_until
 
 if TYPE_CHECKING:
     from localcluster.kubernetes_tools import Toolset
 
-WAIT_TIMEOUT_SECONDS = 300
-POLL_INTERVAL_SECONDS = 0.05
 JSON = "application/json"
 GROUP = "/apis/agentworld.dev/v1alpha1"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -164,18 +162,10 @@ def _wait_until_ready(api: ApiServer, process: subprocess.Popen[bytes], log: Pat
         return False
 
     try:
-        wait_until(ready, "is not ready")
+        wait_until(ready, "it is ready")
     except AssertionError as error:
         tail = "\n".join(log.read_text(errors="replace").splitlines()[-20:])
         raise AssertionError(f"kube-apiserver: {error}\n{tail}") from error
-
-
-def wait_until(condition: Callable[[], bool], otherwise: str) -> None:
-    """Poll until the condition holds. On timeout, fail with ``otherwise`` as the message."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"{otherwise} after {WAIT_TIMEOUT_SECONDS} s"
-        time.sleep(POLL_INTERVAL_SECONDS)
 
 
 def plural(kind: str) -> str:
@@ -188,7 +178,7 @@ def install_definitions(api: ApiServer) -> None:
         definition = crd(kind)
         answer = api.apply(f"{DEFINITIONS}/{definition['metadata']['name']}", definition)
         assert answer.code in (200, 201), answer.message
-    wait_until(lambda: all(_served(api, kind) for kind in FILES), "our kinds are not served")
+    wait_until(lambda: all(_served(api, kind) for kind in FILES), "our kinds are served")
 
 
 def _served(api: ApiServer, kind: str) -> bool:

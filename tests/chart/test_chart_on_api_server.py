@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.chart.api_server import ApiServer, wait_until
+from tests.chart.api_server import ApiServer
 from tests.chart.helm import FOREIGN, NAME, NAMESPACE, VALUES, Render, of_kind, only, pods
+from tests.waiting import wait_until
 
 ACCOUNT = f"system:serviceaccount:{NAMESPACE}:{NAME}"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -59,12 +60,12 @@ def rights(render: Render, cluster: ApiServer, request: pytest.FixtureRequest) -
         for manifest in objects:
             answer = cluster.apply(place(manifest), manifest)
             assert answer.code in (200, 201), answer.message
-        wait_until(lambda: all(allowed()), "the rights are not in force")
+        wait_until(lambda: all(allowed()), "the rights are granted")
         yield cluster
     finally:
         for manifest in objects:
             cluster.call("DELETE", place(manifest))
-        wait_until(lambda: not any(allowed()), "the rights are still in force")
+        wait_until(lambda: not any(allowed()), "the rights are withdrawn")
 
 
 @pytest.mark.parametrize("values", VALUES)

@@ -19,7 +19,8 @@ from tests.browser import Chromium, page
 from tests.integration.blackbox.isolation import is_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
 from tests.integration.test_page_agents import join
-from tests.integration.worlds import CLI, until
+from tests.integration.worlds import CLI
+from tests.waiting import until
 
 HOST = "198.18.0.10"
 THERE = ("nsenter", f"--net={NAMESPACES / 'host'}")

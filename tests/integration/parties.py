@@ -30,7 +30,8 @@ from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
-from tests.integration.worlds import CLI, SECONDS, resource, until
+from tests.integration.worlds import CLI, SECONDS, resource
+from tests.waiting import until
 
 BEGAN = time.monotonic()
 PAUSE_SECONDS = 0.5

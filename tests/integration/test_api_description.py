@@ -19,9 +19,10 @@ from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
 from tests.integration.test_typescript_client import QUIET, package, project
-from tests.integration.worlds import LocalWorld, until, world
+from tests.integration.worlds import LocalWorld, world
 from tests.js_packages import ROOT, run
 from tests.system_packages import provide
+from tests.waiting import until
 
 __all__ = ["package", "project"]  # fixtures
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")

@@ -12,7 +12,8 @@ from agentworld_client.governance import read_value
 from agentworld_core.codec import decode_value
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from tests.clock import EXAMPLE
-from tests.integration.worlds import LocalWorld, until, verify, world
+from tests.integration.worlds import LocalWorld, verify, world
+from tests.waiting import until
 
 CLOCK = {
     "moduleId": "clock",

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.supervisor.processes import start_time
-from tests.integration.worlds import CLI, run_cli, until
+from tests.integration.worlds import CLI, run_cli
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

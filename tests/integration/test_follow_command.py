@@ -9,7 +9,8 @@ import re
 import signal
 from pathlib import Path
 
-from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, until, world
+from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
+from tests.waiting import until
 
 BLOCKS = 12
 

@@ -13,7 +13,8 @@ from agentworld.world import World
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from tests.integration.test_genesis_modules import MODULES, copy_modules, run_json
-from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run_cli, until, verify, world
+from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run_cli, verify, world
+from tests.waiting import until
 
 
 @asynccontextmanager

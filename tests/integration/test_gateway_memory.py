@@ -31,7 +31,8 @@ from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api.connections import MAX_CONNECTIONS
 from agentworld_node.api.limits import MAX_AGENT_STREAMS, MAX_BODY_BYTES, MAX_CONCURRENT_BODIES, MAX_STREAMS
-from tests.integration.worlds import LocalWorld, agents, registrations, until, world
+from tests.integration.worlds import LocalWorld, agents, registrations, world
+from tests.waiting import until
 
 GATEWAY, VALIDATOR = "aurora-gateway-0", "aurora-0"
 LIMIT_MIB = 512

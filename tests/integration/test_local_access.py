@@ -18,7 +18,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ServerCertificate
 from agentworld_node.supervisor.status import WorldState
 from tests.authority import Authority
-from tests.integration.worlds import SECONDS, LocalWorld, run_cli, until, world
+from tests.integration.worlds import SECONDS, LocalWorld, run_cli, world
+from tests.waiting import until
 
 AUDIT_TOKEN, NEXT_AUDIT_TOKEN = "first-token-of-the-auditors", "second-token-of-the-auditors"
 JOIN = ("submit", "--agent", "ada", "agent.register", '{"position": [0, 0]}')

@@ -17,18 +17,8 @@ from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.processes import start_time
 from agentworld_node.supervisor.status import WorldState
-from tests.integration.worlds import (
-    LocalWorld,
-    agents,
-    key,
-    moves,
-    registrations,
-    resource,
-    run_cli,
-    until,
-    verify,
-    world,
-)
+from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, resource, run_cli, verify, world
+from tests.waiting import until
 
 
 def generations(state: WorldState, name: str) -> list[tuple[int, str]]:

@@ -18,7 +18,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests.effort import few_of
-from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, until, verify, world
+from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, verify, world
+from tests.waiting import until
 
 SEED = 20261122
 SUBMITTERS = 4

@@ -23,7 +23,8 @@ from mcp.types import ToolListChangedNotification
 from agentworld_client.agent import connect
 from agentworld_client.util.files import user_data_dir
 from tests.integration.test_dev_command import session
-from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, world
+from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, world
+from tests.waiting import until
 
 TOWN = Path(__file__).parents[2] / "examples" / "town" / "town.py"
 FEAST = '\n\n@on("town.feast")\ndef feast(town, action):\n    """Gives a feast."""\n    return "cheers"\n'

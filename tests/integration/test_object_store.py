@@ -18,7 +18,8 @@ from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, RECIPIENT, SECRET, object_store, serving
-from tests.integration.worlds import LocalWorld, agents, moves, registrations, until, world
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, world
+from tests.waiting import until
 
 
 @pytest.fixture

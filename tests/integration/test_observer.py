@@ -10,7 +10,8 @@ from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.supervisor.ports import free_port
-from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, until, world
+from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
+from tests.waiting import until
 
 
 async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_path: Path) -> None:

@@ -12,7 +12,8 @@ from agentworld_client.agent import connect
 from agentworld_client.submit import submit_all
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
-from tests.integration.worlds import LocalWorld, until, world
+from tests.integration.worlds import LocalWorld, world
+from tests.waiting import until
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])

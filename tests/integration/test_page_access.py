@@ -12,8 +12,8 @@ import pytest
 from agentworld_core.access import ClientRules
 from tests.browser import Chromium, Page, page
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
-from tests.integration.worlds import until
 from tests.unit.node.material import registrations
+from tests.waiting import until
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 PROMPT = "#sign-in-dialog:modal"

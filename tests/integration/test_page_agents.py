@@ -13,7 +13,8 @@ import pytest
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from tests.browser import Chromium, Page, page
-from tests.integration.worlds import LocalWorld, run_cli, until, world
+from tests.integration.worlds import LocalWorld, run_cli, world
+from tests.waiting import until
 
 
 async def join(seen: Page, name: str, **look: str) -> None:

@@ -19,9 +19,9 @@ from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode,
 from tests.integration.test_page_access import PROMPT, is_visible, sign_in
 from tests.integration.test_page_agents import join
 from tests.integration.test_typescript_access import constants, run
-from tests.integration.worlds import until
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.material import Material
+from tests.waiting import until
 
 RULES = b'''"""Keep a word in the vault, where nobody else can read it."""
 

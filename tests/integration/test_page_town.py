@@ -15,7 +15,8 @@ from agentworld_core.world.actions import MAX_COORDINATE
 from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
-from tests.integration.worlds import LocalWorld, until, world
+from tests.integration.worlds import LocalWorld, world
+from tests.waiting import until
 
 TOWN = """from agentworld import emit, on, rows, start
 

@@ -25,7 +25,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotAvailable
 from agentworld_node.cli.world_view import observe_command
 from tests.browser import Chromium, page
-from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
+from tests.integration.worlds import CLI, LocalWorld, run_cli, world
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -19,7 +19,8 @@ from agentworld_node.cli.commands.dev import dev_world_dir
 from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests import readme
-from tests.integration.worlds import SECONDS, until
+from tests.integration.worlds import SECONDS
+from tests.waiting import until
 
 pytestmark = pytest.mark.quick
 

@@ -27,8 +27,9 @@ from agentworld_node.supervisor.status import WorldState
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
-from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, until, verify, world
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world
 from tests.unit.operator.fake_kube import FakeKube
+from tests.waiting import until
 
 
 async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

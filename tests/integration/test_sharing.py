@@ -26,8 +26,9 @@ from agentworld_node.api.server import OPERATIONS
 from agentworld_node.supervisor.endpoints import find_endpoint
 from tests.browser import Chromium, page
 from tests.integration.blackbox import isolation
-from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
+from tests.integration.worlds import CLI, LocalWorld, run_cli, world
 from tests.system_packages import provide
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 JOIN = ("--agent", "ada", "agent.register", '{"position": [0, 0]}')

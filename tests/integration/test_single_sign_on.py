@@ -21,10 +21,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from yarl import URL
 
-from tests.bench.processes import free_ports, wait_for
+from tests.bench.processes import free_ports
 from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions
 from tests.chart.api_server import running
+from tests.waiting import wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "sso"
 PROGRAM = shutil.which("oauth2-proxy") or ""
@@ -108,7 +109,7 @@ async def proxy(world: Validators, provider: Provider, tmp_path: Path) -> AsyncI
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", port)) == 0
 
-        await asyncio.to_thread(wait_for, is_listening, "oauth2-proxy listens")
+        await asyncio.to_thread(wait_until, is_listening, "oauth2-proxy listens")
         yield f"http://{address}"
     assert world.credentials.token not in log.read_text()
 

@@ -22,7 +22,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
-from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, verify, world
+from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, verify, world
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

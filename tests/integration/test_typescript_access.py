@@ -17,10 +17,11 @@ from aiohttp.test_utils import TestServer
 from agentworld_core.access import ClientRules
 from tests.authority import Authority
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
-from tests.integration.worlds import SECONDS, until
+from tests.integration.worlds import SECONDS
 from tests.js_packages import ROOT
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.material import registrations
+from tests.waiting import until
 
 pytestmark = needs_nodejs
 

@@ -11,10 +11,10 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -28,11 +28,10 @@ from agentworld_node.supervisor.lockfile import find_supervisor
 from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.processes import start_time
 from agentworld_node.supervisor.status import WorldState
+from tests.waiting import until
 
-T = TypeVar("T")
 SECONDS = 200.0
 """Timeout for waits. Only a hang reaches it, even where a process needs a minute to start."""
-POLL_SECONDS = 0.1
 CLI = (sys.executable, "-m", "agentworld_node")
 
 FAST = {
@@ -52,18 +51,6 @@ def key(name: str = "aurora-0", **spec: Any) -> dict[str, Any]:
 
 def resource(kind: str, name: str, **spec: Any) -> dict[str, Any]:
     return {"apiVersion": "agentworld.dev/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
-
-
-async def until(look: Callable[[], Awaitable[T | None]], what: str, *, seconds: float = SECONDS) -> T:
-    """Poll until the result is neither None nor False, and return it. On timeout, fail with the description `what`."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + seconds
-    while True:
-        found = await look()
-        if found is not None and found is not False:
-            return found
-        assert loop.time() < deadline, f"after {seconds:.0f} s still waiting until {what}"
-        await asyncio.sleep(POLL_SECONDS)
 
 
 class LocalWorld:

@@ -14,8 +14,9 @@ from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.blackbox.checker import MAX_REPORTED, Violation
 from tests.integration.blackbox.history import Read, Trouble
 from tests.integration.blackbox.world import Running
-from tests.integration.node.cluster_of_nodes import run_cli, until
+from tests.integration.node.cluster_of_nodes import run_cli
 from tests.unit.node.material import signer
+from tests.waiting import until
 
 COMMAND_SECONDS = 300.0
 START_SECONDS = 300.0

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from tests.integration.blackbox.machines import RUNNER, Link, Machine, addresses
 from tests.integration.blackbox.throttle import Throttle
-from tests.integration.node.cluster_of_nodes import until
+from tests.waiting import until
 
 HOUR = 3600
 START_SECONDS = 300.0

@@ -21,8 +21,9 @@ from tests.integration.blackbox.history import History
 from tests.integration.blackbox.machines import FLOODER
 from tests.integration.blackbox.nemesis import Fault
 from tests.integration.blackbox.world import Running
-from tests.integration.node.cluster_of_nodes import committed, until
+from tests.integration.node.cluster_of_nodes import committed
 from tests.unit.node.material import WORLD, signer
+from tests.waiting import until
 
 # The actions of a flood, for each second that its fault lasts.
 EXPENSIVE_PER_SECOND = {costly_modules.FUEL: 50, costly_modules.PAGES: 8, costly_modules.SCAN: 0.5}

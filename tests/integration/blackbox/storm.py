@@ -16,7 +16,7 @@ from tests.integration.blackbox.history import Trouble
 from tests.integration.blackbox.nemesis import Fault, Nemesis
 from tests.integration.blackbox.overload import Overload
 from tests.integration.blackbox.world import Running
-from tests.integration.node.cluster_of_nodes import until
+from tests.waiting import until
 
 WRITER_SECONDS = 2.0
 SLOW_SECONDS = 5.0

@@ -14,7 +14,7 @@ from tests.integration.blackbox.isolation import RunFolder, remove_leftovers
 from tests.integration.blackbox.machines import RUNNER, Link
 from tests.integration.blackbox.nemesis import KINDS, START_SECONDS, plan, restarts
 from tests.integration.blackbox.throttle import PERIOD_SECONDS, Quota
-from tests.integration.node.cluster_of_nodes import until
+from tests.waiting import until
 
 NAMES = ("v0", "v1", "v2", "v3")
 MODULE = (sys.executable, "-m", "tests.integration.blackbox")

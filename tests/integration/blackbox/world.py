@@ -24,8 +24,9 @@ from tests.integration.blackbox.checker import overtaken_actions
 from tests.integration.blackbox.clients import Clients
 from tests.integration.blackbox.history import Block, History
 from tests.integration.blackbox.machines import Machine, build_clock, open_network
-from tests.integration.node.cluster_of_nodes import Cluster, as_json, run_cli, until
+from tests.integration.node.cluster_of_nodes import Cluster, as_json, run_cli
 from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material, peer_id, registrations
+from tests.waiting import until
 
 START_SECONDS = 300.0
 MEASURE_SECONDS = 5.0

@@ -14,13 +14,13 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseWrite
 from agentworld_node.lease.kubernetes import KubernetesLeases, KubernetesLeaseStore, post_event
 from agentworld_node.lease.loop import LeaseLoop
+from tests import waiting
 from tests.integration.kube.conftest import LEASES, NAMESPACE, Kubernetes
-from tests.unit.node import running
 from tests.unit.node.lease import contract
 from tests.unit.node.lease.contract import Check, LeaseLocation
 
 TIMINGS = contract.TIMINGS
-eventually = functools.partial(running.eventually, seconds=90)
+eventually = functools.partial(waiting.eventually, seconds=90)
 _names = itertools.count()
 
 

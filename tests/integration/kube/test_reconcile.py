@@ -21,11 +21,12 @@ import pytest
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.kube import KINDS
 from localcluster.kubernetes_tools import Toolset
-from tests.chart.api_server import DEFINITIONS, ApiServer, running, wait_until
+from tests.chart.api_server import DEFINITIONS, ApiServer, running
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
 from tests.chart.toolsets import require
 from tests.integration.kube.conftest import Kubernetes
+from tests.waiting import wait_until
 
 RELEASE = "agent-world"  # also the name of its namespace, Deployment and ServiceAccount
 VALIDATORS = [f"aurora-{number}" for number in range(4)]
@@ -50,7 +51,7 @@ class Operator:
             return condition()
 
         try:
-            wait_until(is_met, f"still waiting for {description}")
+            wait_until(is_met, description)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.log.read_text()[-4000:]}") from error
 
@@ -90,7 +91,7 @@ def install_chart(kubernetes: Kubernetes, helm: Helm, directory: Path) -> None:
     account = f"system:serviceaccount:{RELEASE}:{RELEASE}"
     wait_until(
         lambda: all(kubernetes.api.call("GET", path, user=account).code == 200 for path in paths),
-        "the operator's ServiceAccount cannot list the custom resources",
+        "the operator's ServiceAccount can list the custom resources",
     )
 
 

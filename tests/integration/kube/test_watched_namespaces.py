@@ -12,11 +12,12 @@ import pytest
 
 from agentworld_node.supervisor.ports import free_port
 from localcluster.kubernetes_tools import Toolset
-from tests.chart.api_server import running, wait_until
+from tests.chart.api_server import running
 from tests.chart.helm import CHART, Helm
 from tests.chart.toolsets import find_toolsets, require
 from tests.integration.kube.conftest import Kubernetes
 from tests.integration.kube.test_reconcile import RELEASE, Namespace, create_pod_environment
+from tests.waiting import wait_until
 
 ACCOUNT = f"system:serviceaccount:{RELEASE}:{RELEASE}"
 UNAVAILABLE = 'agentworld_operator_namespace_unavailable{watched_namespace="alpha"} 1'
@@ -42,7 +43,7 @@ def create_world(namespace: Namespace, name: str) -> None:
 
 def wait_for_access(namespace: Namespace, status: int) -> None:
     path = f"/api/v1/namespaces/{namespace.name}/pods"
-    wait_until(lambda: namespace.api.call("GET", path, user=ACCOUNT).code == status, f"no status {status} for {path}")
+    wait_until(lambda: namespace.api.call("GET", path, user=ACCOUNT).code == status, f"status {status} for {path}")
 
 
 @pytest.mark.slow
@@ -59,7 +60,7 @@ def test_a_forbidden_namespace_does_not_affect_the_others_and_is_served_when_it_
     result = helm.run("install", RELEASE, str(CHART), *options, kubeconfig=kubeconfig)
     assert result.returncode == 0, result.stderr
     worlds = "/apis/agentworld.dev/v1alpha1/namespaces/grow/worlds"
-    wait_until(lambda: kubernetes.api.call("GET", worlds, user=ACCOUNT).code == 200, "Worlds are not served")
+    wait_until(lambda: kubernetes.api.call("GET", worlds, user=ACCOUNT).code == 200, "Worlds are served")
 
     # Deleting a namespace deletes its RoleBinding, so the operator gets the same 403 in both cases.
     binding = {**alpha.request("GET", "RoleBinding", RELEASE), "metadata": {"name": RELEASE}}
@@ -69,19 +70,19 @@ def test_a_forbidden_namespace_does_not_affect_the_others_and_is_served_when_it_
     environment = {**create_pod_environment(kubernetes, tmp_path), "HTTP_PORT": str(port)}
     with running([sys.executable, "-m", "agentworld_operator"], log, environment):
         create_world(grow, "pond")
-        wait_until(lambda: "pond-0" in grow.objects("Pod"), "the World in the other namespace has no pod")
-        wait_until(lambda: UNAVAILABLE in fetch(port, "/metrics"), "the namespace is not reported")
+        wait_until(lambda: "pond-0" in grow.objects("Pod"), "the World in the other namespace has a pod")
+        wait_until(lambda: UNAVAILABLE in fetch(port, "/metrics"), "the namespace is reported")
         assert (fetch(port, "/livez"), fetch(port, "/readyz")) == ("ok\n", "ok\n")
 
         alpha.request("POST", "RoleBinding", body=binding)
         create_world(alpha, "lake")
-        wait_until(lambda: "lake-0" in alpha.objects("Pod"), "the namespace that returned is not served")
-        wait_until(lambda: UNAVAILABLE not in fetch(port, "/metrics"), "the namespace is still reported")
+        wait_until(lambda: "lake-0" in alpha.objects("Pod"), "the namespace that returned is served")
+        wait_until(lambda: UNAVAILABLE not in fetch(port, "/metrics"), "the namespace is no longer reported")
 
         alpha.request("DELETE", "RoleBinding", RELEASE)
         wait_for_access(alpha, 403)
         alpha.request("DELETE", "Pod", "lake-0")
         grow.request("DELETE", "Pod", "pond-0")
-        wait_until(lambda: "pond-0" in grow.objects("Pod"), "the deleted pod is not recreated")
+        wait_until(lambda: "pond-0" in grow.objects("Pod"), "the deleted pod is recreated")
         assert (fetch(port, "/livez"), fetch(port, "/readyz")) == ("ok\n", "ok\n")
     assert re.search(r"\blist .*namespace alpha", log.read_text())

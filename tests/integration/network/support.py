@@ -23,6 +23,7 @@ from agentworld_node.network.interface import Limits, Network, Peer, PeerUnavail
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.supervisor.ports import free_port
+from tests import waiting
 from tests.integration.network.older import OlderNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 
@@ -34,18 +35,11 @@ ECHO = "/aw/rr/1.0.0/echo"
 AnyNetwork = TlsNetwork | MemoryNetwork
 
 _seeds = itertools.count(1)
+eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 
 
 def fresh_seed() -> bytes:
     return next(_seeds).to_bytes(4, "big") * 8
-
-
-async def eventually(condition: Callable[[], bool], *, seconds: float = PATIENCE) -> None:
-    """Wait until the condition holds. Fail after a timeout that no healthy run comes near."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true in time"
-        await asyncio.sleep(0.01)
 
 
 async def publish_until(network: Network, payload: bytes, condition: Callable[[], bool], *, topic: str = TOPIC) -> None:

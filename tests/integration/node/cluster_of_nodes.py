@@ -9,8 +9,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,24 +20,11 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.supervisor.ports import free_port
 from tests.unit.node.material import Material
+from tests.waiting import until
 
 PATIENCE = 200.0
 """Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
-POLL_SECONDS = 0.1
 CLI = (sys.executable, "-m", "agentworld_node")
-
-
-async def until(look: Callable[[], Any], what: str, *, seconds: float = PATIENCE) -> Any:
-    """Poll a function or coroutine function until its result is true, and return that. Fail after `seconds`."""
-    deadline = time.monotonic() + seconds
-    while True:
-        found = look()
-        if asyncio.iscoroutine(found):
-            found = await found
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"after {seconds:g} s still waiting: {what}"
-        await asyncio.sleep(POLL_SECONDS)
 
 
 class NodeProcess:

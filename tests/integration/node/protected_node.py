@@ -17,8 +17,9 @@ from agentworld_client.util.files import write_atomically
 from agentworld_core.access import AccessPolicy, ClientRules, InternalKey, TokenGrant, token_digest
 from agentworld_node.supervisor.ports import free_port
 from tests.authority import Authority
-from tests.integration.node.cluster_of_nodes import CLI, NodeProcess, until
+from tests.integration.node.cluster_of_nodes import CLI, NodeProcess
 from tests.unit.node.material import Material
+from tests.waiting import until
 
 INTERNAL_KEY = InternalKey("5e" * 32)
 TOKENS = {

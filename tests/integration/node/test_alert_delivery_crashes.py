@@ -13,7 +13,7 @@ import pytest
 from agentworld_node.alerts.queue import AlertQueue
 from tests.integration.node.alerting import ALERT_COUNT, CODES, REFUSED, WRITES
 from tests.unit.node.alerts.conftest import Receiver, receiver
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.integration
 

@@ -11,9 +11,10 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope
-from tests.integration.node.cluster_of_nodes import Cluster, cluster, until
+from tests.integration.node.cluster_of_nodes import Cluster, cluster
 from tests.integration.node.test_processes import PATIENT_LEASE
 from tests.unit.node.material import PARAMETERS, VALIDATORS, Material, agent
+from tests.waiting import until
 
 LARGE = dataclasses.replace(PARAMETERS, max_batch_bytes=1024 * 1024, block_interval_ms=300)
 ACTIONS, PAYLOAD = 59, 15_000

@@ -14,10 +14,11 @@ import pytest
 from agentworld_client.keys import save
 from agentworld_client.submit import Agent
 from agentworld_core.planning.node_config import LeaseConfig
-from tests.integration.node.cluster_of_nodes import Cluster, as_json, cluster, run_cli, until
+from tests.integration.node.cluster_of_nodes import Cluster, as_json, cluster, run_cli
 from tests.integration.node.test_processes import PATIENT_LEASE, all_blocks, check_history
 from tests.unit.node.lease.test_handover import transfer_request
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
+from tests.waiting import until
 
 CLIENTS = 4
 

@@ -9,9 +9,9 @@ import signal
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.transcript import check
 from agentworld_core.access import ClientRules
-from tests.integration.node.cluster_of_nodes import until
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
 from tests.integration.test_mcp import call, ended, first_line, mcp_process, on_http
+from tests.waiting import until
 
 PLAYERS = "players-0123456789abcdef0123456"
 

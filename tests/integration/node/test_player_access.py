@@ -23,10 +23,11 @@ from agentworld_core.errors import Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
-from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, until
+from tests.integration.node.cluster_of_nodes import CLI, PATIENCE
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.sealed_bids import RESERVE, write_sealed_bids
 from tests.unit.node.material import WORLD, Material, now_ms, signer
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -7,8 +7,9 @@ import signal
 from pathlib import Path
 
 from agentworld_client.status import NodeStatus
-from tests.integration.node.cluster_of_nodes import cluster, until
+from tests.integration.node.cluster_of_nodes import cluster
 from tests.unit.node.material import PARAMETERS, Material, registrations, revocation
+from tests.waiting import until
 
 
 async def test_node_tracks_which_members_are_in_sync_and_receives_drafts(tmp_path: Path) -> None:

@@ -13,8 +13,9 @@ import pytest
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.node_config import LeaseConfig
-from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli, until
+from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli
 from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_epoch, registrations, revocation, signer
+from tests.waiting import until
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=500)
 """A lease that never expires during a test, so that the sequencer can change only by a handover."""

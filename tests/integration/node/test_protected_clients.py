@@ -23,9 +23,10 @@ from agentworld_core.access import ClientRules, InternalKey
 from agentworld_node.cli import pod_access
 from agentworld_node.cli.app import app
 from agentworld_operator.plan.files import ACCESS_DIR
-from tests.integration.node.cluster_of_nodes import PATIENCE, until
+from tests.integration.node.cluster_of_nodes import PATIENCE
 from tests.integration.node.protected_node import INTERNAL_KEY, TOKENS, ProtectedNode, grant
 from tests.unit.node.cli.kubectl.test_commands import Cluster
+from tests.waiting import until
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 ROTATED = "rotated-0123456789abcdef"

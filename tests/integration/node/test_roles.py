@@ -26,10 +26,11 @@ from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer
 from agentworld_sandbox import WasmSandbox
 from tests.counter import activate_counter, total
-from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, until
+from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster
 from tests.integration.node.test_processes import all_blocks, check_history
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, registrations, signer
+from tests.waiting import until
 
 ROLES = {
     "v0": ("validator", "sequencer"),

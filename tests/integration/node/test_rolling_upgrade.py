@@ -16,9 +16,10 @@ import pytest
 
 from agentworld_core.membership.directory import with_keys
 from tests.archives import extract
-from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli, until
+from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli
 from tests.integration.node.test_processes import all_blocks
 from tests.unit.node.material import PARAMETERS, Agent, Material, member, next_epoch, registrations
+from tests.waiting import until
 
 RELEASE = "6c3cbafe"
 """Nodes of older releases need packages that are not among the current dependencies."""

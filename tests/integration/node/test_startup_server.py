@@ -12,8 +12,8 @@ from agentworld_node.api import startup_server
 from agentworld_node.api.startup_server import StartupServer
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.supervisor.ports import free_port
-from tests.integration.node.cluster_of_nodes import until
 from tests.unit.node.material import Material
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -10,9 +10,10 @@ from pathlib import Path
 
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from tests.integration.node.cluster_of_nodes import Cluster, cluster, until
+from tests.integration.node.cluster_of_nodes import Cluster, cluster
 from tests.integration.node.test_processes import all_blocks
 from tests.unit.node.material import PARAMETERS, Material, registrations
+from tests.waiting import until
 
 DIRECTLY = 'agentworld_network_total{name="published_directly"}'
 

@@ -16,9 +16,9 @@ from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player_requests import sign_request
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
-from tests.integration.node.cluster_of_nodes import until
 from tests.integration.node.protected_node import TOKENS, ProtectedNode
 from tests.unit.node.material import WORLD, Material, now_ms, signer
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

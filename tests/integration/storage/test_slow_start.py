@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
-from tests.integration.node.cluster_of_nodes import NodeProcess, cluster, until
+from tests.integration.node.cluster_of_nodes import NodeProcess, cluster
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.storage.damage import flip_page
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 

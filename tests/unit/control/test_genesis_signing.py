@@ -19,7 +19,7 @@ from agentworld_node.cli.commands import governance
 from agentworld_node.supervisor.shared_genesis import GenesisExchange
 from agentworld_node.sync.genesis_check import FOUNDING
 from tests.unit.control.founders import Founders
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 
 @pytest.fixture

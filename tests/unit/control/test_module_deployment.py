@@ -36,7 +36,8 @@ from agentworld_node.supervisor.module_build import build_source
 from tests.counter import CODE, MANIFEST
 from tests.unit.node.cli.test_cli import invoke
 from tests.unit.node.material import PARAMETERS, Material, agent, next_epoch, signer
-from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
+from tests.unit.node.running import PATIENCE, MemoryWorld
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

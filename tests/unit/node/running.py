@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -18,20 +17,9 @@ from agentworld_node.network.interface import Peer
 from agentworld_node.node import Node
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import Material, peer_id
+from tests.waiting import eventually
 
 PATIENCE = 30.0
-POLL_SECONDS = 0.01
-
-
-async def eventually(condition: Callable[[], Any], *, seconds: float = PATIENCE, what: str = "the condition") -> Any:
-    """Poll ``condition`` until it returns a true value, and return that value. Fail the test after ``seconds``."""
-    deadline = time.monotonic() + seconds
-    while True:
-        value = condition()
-        if value:
-            return value
-        assert time.monotonic() < deadline, f"{what} did not come true in time"
-        await asyncio.sleep(POLL_SECONDS)
 
 
 class RunningNode:

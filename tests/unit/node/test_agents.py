@@ -21,7 +21,8 @@ from agentworld_node.supervisor.ports import free_port
 from tests.readme import code_block
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.world.agents import signer
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually
+from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.waiting import eventually
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "agents" / "walker.py"

@@ -17,7 +17,8 @@ from agentworld_core.membership.audit import AuditChain, to_line
 from agentworld_core.membership.directory import directory_hash
 from agentworld_node.storage.audit_log import AUDIT
 from tests.unit.node.material import Material, next_epoch, registrations, revocation, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 LEAKED = signer("leaked").key_id
 GOV = signer("gov").key_id

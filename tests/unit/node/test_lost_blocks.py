@@ -12,7 +12,8 @@ from agentworld_core.consensus.events import HeightStarted
 from agentworld_node.consensus import validator
 from agentworld_node.node import Node
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 
 def is_waiting_for_lost_blocks(node: Node) -> bool:

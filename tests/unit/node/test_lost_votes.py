@@ -32,7 +32,8 @@ from tests.unit.core.consensus.bench import make_block
 from tests.unit.core.consensus.bench import vote as bench_vote
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 QUICK = Timeouts(
     propose_ms=300, propose_step_ms=100, vote_ms=100, vote_step_ms=50, rebroadcast_ms=100, rebroadcast_longest_ms=300

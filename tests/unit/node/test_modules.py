@@ -31,10 +31,11 @@ from tests.unit.core.world.modules.governed import FakeSandbox, Program, manifes
 from tests.unit.node.consensus.test_executor import executor, proposed
 from tests.unit.node.material import WORLD, Material, agent, signer
 from tests.unit.node.rig import rig
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.sync.test_block_sync import Server
 from tests.unit.node.sync.test_block_sync import start as follow
 from tests.unit.node.sync.test_state_sync import Provider, joining
+from tests.waiting import eventually
 
 
 @pytest.fixture(scope="module")

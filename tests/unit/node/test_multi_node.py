@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.running import eventually, memory_world
+from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 
 @pytest.mark.slow

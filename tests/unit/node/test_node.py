@@ -31,7 +31,8 @@ from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import Material, make_genesis, peer_id, registrations
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually, get, memory_world
+from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, get, memory_world
+from tests.waiting import eventually
 
 
 def break_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,7 +34,8 @@ from agentworld_node import observer as observer_module
 from agentworld_node.observer import Observer, Origin, observe
 from agentworld_node.sync.blobs import GET_CONTENT
 from tests.unit.node.material import WORLD, peer_id, registrations, signer
-from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
+from tests.unit.node.running import PATIENCE, MemoryWorld
+from tests.waiting import eventually
 
 
 async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(

@@ -25,7 +25,7 @@ from agentworld_node.storage.filesystem import File, sync_tree
 from agentworld_node.supervisor import interfaces
 from agentworld_node.supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
 from tests.prerequisites import needs_linux
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 
 def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,9 +20,10 @@ from tests.effort import few_of
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.maintenance.data_dirs import contents
 from tests.unit.node.material import Material, make_genesis, next_epoch, peer_id, registrations
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.storage.damage import lose_blob
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 STORES = {"roles": ("storage",), "retain_snapshots": 2}
 

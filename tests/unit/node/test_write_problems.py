@@ -17,8 +17,9 @@ from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.consensus.bench import vote
 from tests.unit.node.maintenance.data_dirs import long_chain
 from tests.unit.node.material import registrations
-from tests.unit.node.running import RunningNode, eventually
+from tests.unit.node.running import RunningNode
 from tests.unit.node.test_node import get
+from tests.waiting import eventually
 
 
 @pytest.fixture(autouse=True)

@@ -12,9 +12,9 @@ from agentworld_operator.controller import Controller, WorldKey
 from agentworld_operator.errors import KubernetesError, NotLeading
 from agentworld_operator.leadership import LEASE, TIMINGS, Leadership
 from agentworld_operator.settings import Settings
-from tests.unit.node.running import eventually
 from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
+from tests.waiting import eventually
 
 NAMESPACE = "default"
 KEY = WorldKey(NAMESPACE, "aurora")

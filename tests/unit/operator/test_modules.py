@@ -27,11 +27,11 @@ from agentworld_operator.modules import build, reconcile
 from agentworld_operator.modules.store import MODULE_LABEL
 from agentworld_operator.resources.objects import files_of
 from tests.counter import CODE, MANIFEST
-from tests.unit.node.running import eventually
 from tests.unit.operator import test_objects
 from tests.unit.operator.fake_kube import Killed, Object
 from tests.unit.operator.harness import running
 from tests.unit.operator.test_tenants import started
+from tests.waiting import eventually
 
 RECORD = "Secret aurora.module.town"
 

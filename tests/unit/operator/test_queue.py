@@ -1,7 +1,8 @@
 """Tests that the work queue coalesces keys, never processes a key concurrently, and never loses a change."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+import functools
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -9,6 +10,7 @@ import pytest
 
 from agentworld_core.errors import Busy
 from agentworld_operator.queue import Reconcile, WorkQueue
+from tests.waiting import eventually
 
 
 class Clock:
@@ -30,10 +32,8 @@ def working(queue: WorkQueue[str], reconcile: Reconcile[str], *, workers: int = 
         task.cancel()
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(120):
-        while not condition():  # noqa: ASYNC110 - polls a plain field once per loop iteration
-            await asyncio.sleep(0)
+until = functools.partial(eventually, seconds=120, pause=0)
+"""Poll once per iteration of the event loop."""
 
 
 async def test_key_added_repeatedly_is_processed_once() -> None:

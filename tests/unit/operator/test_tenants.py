@@ -20,8 +20,8 @@ from agentworld_operator.resources.objects import MANAGER, WORLD_UID
 from agentworld_operator.settings import Settings
 from agentworld_operator.watches import watch_settings
 from tests.unit.core.manifests.samples import manifest
-from tests.unit.node.running import eventually
 from tests.unit.operator.harness import Harness, running
+from tests.waiting import eventually
 
 KEY = WorldKey("default", "aurora")
 

@@ -24,7 +24,8 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api.player_reads import HistoryPruned
 from tests.unit.client.mcp.test_server import checked, playing
 from tests.unit.node.material import Material
-from tests.unit.node.running import PATIENCE, eventually, memory_world
+from tests.unit.node.running import PATIENCE, memory_world
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 

@@ -26,7 +26,7 @@ from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit
 from tests.readme import code_block
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 TOWN = Path(__file__).parents[4] / "examples" / "town" / "town.py"

@@ -28,7 +28,7 @@ from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.storage.errors import StorageFull
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import settings_of
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 QUICK: dict[str, Any] = {"backoff_ms": 100, "max_backoff_ms": 100, "max_attempts": 3, "timeout_ms": 120_000}
 

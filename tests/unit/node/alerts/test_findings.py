@@ -19,7 +19,8 @@ from agentworld_node.alerts.queue import Counters
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.material import Material, registrations, revocation, settings_of
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
+from tests.waiting import eventually
 
 
 def counters(node: RunningNode) -> Counters:

@@ -18,7 +18,8 @@ from agentworld_node.alerts import delivery
 from agentworld_node.alerts.service import AlertService
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import now_ms, signer
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually
+from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.waiting import eventually
 
 DAY = 86_400_000
 

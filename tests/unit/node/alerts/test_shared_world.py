@@ -21,7 +21,8 @@ from agentworld_node.alerts.findings import AT_RISK_SECONDS
 from agentworld_node.cli.app import app
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.node.material import PARAMETERS, WORLD, Material, now_ms, signer
-from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+from tests.unit.node.running import MemoryWorld, get, memory_world
+from tests.waiting import eventually
 
 NAMES = ("a-0", "b-0", "b-1", "c-0")
 

@@ -22,7 +22,8 @@ from agentworld_node.ledger import ledger
 from agentworld_node.supervisor.share_proxy import ShareProxy
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually
+from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
+from tests.waiting import eventually
 
 __all__ = ["http"]
 

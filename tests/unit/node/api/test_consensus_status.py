@@ -20,7 +20,8 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.commands import consensus
 from agentworld_node.consensus import progress as progress_module
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+from tests.unit.node.running import MemoryWorld, get, memory_world
+from tests.waiting import eventually
 
 assert consensus.consensus_app is not None, "importing it registers its commands"
 

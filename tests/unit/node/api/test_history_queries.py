@@ -22,8 +22,9 @@ from agentworld_node.api import requests
 from agentworld_node.sync import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually
+from tests.unit.node.running import MemoryWorld, RunningNode
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 __all__ = ["http"]
 

@@ -16,8 +16,9 @@ from agentworld_node.network.interface import Peer
 from agentworld_node.sync.blobs import GET_CONTENT
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, peer_id, registrations
-from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+from tests.unit.node.running import MemoryWorld, get, memory_world
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 
 @pytest.fixture

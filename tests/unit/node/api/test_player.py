@@ -21,7 +21,8 @@ from agentworld_node.api import player_reads
 from agentworld_node.api.player import PLAYER_READS
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.node.material import WORLD, Material
-from tests.unit.node.running import eventually, memory_world
+from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 REFERENCE = Path(__file__).parents[4] / "docs/reference/http-api.md"
 

@@ -43,7 +43,8 @@ from agentworld_node.api.server import OPERATIONS, build_app
 from tests.effort import few_of
 from tests.prerequisites import needs_linux
 from tests.unit.node.material import agent, make_genesis, next_epoch, registrations, revocation, signer
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually
+from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
+from tests.waiting import eventually
 
 CBOR = "application/cbor"
 

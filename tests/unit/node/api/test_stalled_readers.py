@@ -17,7 +17,8 @@ from yarl import URL
 from agentworld_node.api import limits
 from agentworld_node.api.limits import StalledReaderMonitor, while_serving
 from agentworld_node.supervisor.share_certificate import server_context
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 
 async def connect(url: URL) -> socket.socket:

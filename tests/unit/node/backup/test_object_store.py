@@ -27,7 +27,7 @@ from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_node.backup.uploader import BucketUploader
 from tests.unit.node.material import settings_of
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 

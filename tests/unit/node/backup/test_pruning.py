@@ -28,8 +28,9 @@ from agentworld_node.sync.backfill import HistoryFetcher
 from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.backup.test_uploader import SPEC, write_key
 from tests.unit.node.material import agent, registrations
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, get
+from tests.unit.node.running import MemoryWorld, RunningNode, get
 from tests.unit.node.storage.damage import lose_blob
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 

@@ -25,8 +25,9 @@ from agentworld_node.consensus import validator
 from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from tests.unit.node.material import Material, registrations, settings_of
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 

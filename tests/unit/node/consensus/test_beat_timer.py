@@ -19,7 +19,8 @@ from tests.unit.core.membership.worlds import signer
 from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.consensus.test_executor import executor, proposed
 from tests.unit.node.rig import rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 EVERY_MS = 100
 

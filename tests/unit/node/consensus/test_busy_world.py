@@ -23,7 +23,8 @@ from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.node import Node
 from tests.unit.node.consensus.test_validator import refused, shorten_timeouts
 from tests.unit.node.material import WORLD, Material, registrations
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

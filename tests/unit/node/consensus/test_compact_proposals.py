@@ -35,7 +35,8 @@ from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD
 from tests.unit.node.consensus.test_validator import ScriptedValidator, refused
 from tests.unit.node.material import PARAMETERS, Material, agent, signer
-from tests.unit.node.running import PATIENCE, MemoryWorld, eventually, memory_world
+from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
+from tests.waiting import eventually
 
 OFFERS = topic("aurora", "consensus.offer")
 NAMES = ("me", "pa", "pb", "stranger")

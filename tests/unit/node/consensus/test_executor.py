@@ -32,7 +32,8 @@ from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, m
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 
 def keys_of(folder: Path, *names: str, active: str) -> KeyDir:

@@ -24,7 +24,8 @@ from agentworld_node.gateway import gateway as gateway_module
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.node.consensus.test_validator import shorten_timeouts
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
-from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+from tests.unit.node.running import MemoryWorld, get, memory_world
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,8 @@ from agentworld_node.consensus.priority import ExecutionPriority
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
 from tests.unit.node.rig import rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 
 class ManualClock:

@@ -24,7 +24,8 @@ from agentworld_node.consensus.validator import INPUTS_PER_YIELD
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.node.material import Material, agent, member, next_epoch, registrations, revocation, signer
-from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
+from tests.waiting import eventually
 
 VOTES, PROPOSALS = topic("aurora", "consensus.vote"), topic("aurora", "consensus.proposal")
 HONEST = ("v0", "v1", "v2")

@@ -21,7 +21,7 @@ from agentworld_node.gateway.gateway import Accepted
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 AGENTS = [f"a{number}" for number in range(BUSY_ACTIONS)]
 

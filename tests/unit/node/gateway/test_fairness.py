@@ -22,7 +22,7 @@ from agentworld_node.gateway.mempool_file import MempoolFile
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 FLOODER, OTHER = "192.0.2.1", "192.0.2.2"
 ORIGINS = topic("aurora", "action.origins")

@@ -35,7 +35,8 @@ from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 TOPIC = topic("aurora", "action")
 

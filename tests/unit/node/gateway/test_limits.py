@@ -27,7 +27,8 @@ from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import listen, send
 from tests.unit.node.material import registrations
 from tests.unit.node.rig import rig
-from tests.unit.node.running import MemoryWorld, eventually
+from tests.unit.node.running import MemoryWorld
+from tests.waiting import eventually
 
 
 class TestSources:

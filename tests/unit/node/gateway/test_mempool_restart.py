@@ -21,7 +21,8 @@ from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.rig import rig
-from tests.unit.node.running import eventually, memory_world
+from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 
 def keeper(role: GatewayRole, file: MempoolFile) -> MempoolPersistence:

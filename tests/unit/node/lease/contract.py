@@ -13,7 +13,8 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseTimings, LeaseWrite
 from agentworld_node.lease.interface import LeaseStore
 from agentworld_node.lease.loop import LeaseLoop
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 DURATION_MS = 15_000
 TIMINGS = LeaseTimings(duration_ms=60_000, renew_deadline_ms=45_000, retry_period_ms=300)

@@ -24,7 +24,8 @@ from agentworld_node.cli.app import FAILED, app
 from agentworld_node.lease import handover
 from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 LONG_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
 """Timings so long that the lease neither expires nor is polled during a test, so the next holder must be notified."""

@@ -16,7 +16,7 @@ from aiohttp.test_utils import TestServer
 from agentworld_core.ordering.lease import LeaseWrite, parse_lease_record
 from agentworld_node.lease import kubernetes
 from agentworld_node.lease.kubernetes import KubernetesLeases, LeaseWatch, lease_body
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 

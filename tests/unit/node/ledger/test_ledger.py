@@ -47,8 +47,8 @@ from tests.unit.core.consensus.bench import proposal, vote
 from tests.unit.core.ledger.chains import Chain, check_bundle, make_genesis, with_fields
 from tests.unit.core.membership.worlds import first_directory, statement, successor
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.running import eventually
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
+from tests.waiting import eventually
 
 
 @pytest.fixture

@@ -31,7 +31,8 @@ from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 from tests.unit.node import material
 from tests.unit.node.rig import ME, Rig, rig
-from tests.unit.node.running import eventually, get, memory_world
+from tests.unit.node.running import get, memory_world
+from tests.waiting import eventually
 
 TOPIC = topic("aurora", GOSSIP)
 FIRST = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov", "ann", "bob"), threshold=2)

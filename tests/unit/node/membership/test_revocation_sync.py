@@ -26,8 +26,9 @@ from tests.scraping import scraped
 from tests.unit.core.membership import worlds
 from tests.unit.node.material import Material, registrations, revocation, settings_of, signer
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
 from tests.unit.node.sync.peer_sets import offer
+from tests.waiting import eventually
 
 LEAKED = signer("v3")
 

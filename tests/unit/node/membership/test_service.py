@@ -27,8 +27,9 @@ from agentworld_node.sync.signed_set import TOLERATED_REFUSALS, SetComparison
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.node.rig import ME, rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
 from tests.unit.node.sync.peer_sets import offer
+from tests.waiting import eventually
 
 DIRECTORIES = topic("aurora", "membership")
 COMPARE = protocol("compare_revocations")

@@ -6,7 +6,7 @@ import pytest
 
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from tests.memory_network import MemoryHub, MemoryNetwork
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 
 async def mesh(hub: MemoryHub, *names: str) -> list[MemoryNetwork]:

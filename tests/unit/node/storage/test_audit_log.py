@@ -18,8 +18,8 @@ from agentworld_node.storage import audit_log
 from agentworld_node.storage.audit_log import AUDIT, AuditLog
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from tests.effort import few_of
-from tests.unit.node.running import eventually
 from tests.unit.node.storage.faults import CrashDisk, PowerCut
+from tests.waiting import eventually
 
 GENESIS = "a" * 64
 

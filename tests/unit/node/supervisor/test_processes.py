@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import functools
 import json
 import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.supervisor import processes
 from agentworld_node.supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
+from tests import waiting
 
 pytestmark = pytest.mark.real_time
 
@@ -30,10 +31,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "MAX_BACKOFF_SECONDS", 0.01)
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - the process has no event to wait for
-            await asyncio.sleep(0.01)
+eventually = functools.partial(waiting.eventually, seconds=60)
 
 
 def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path) -> None:

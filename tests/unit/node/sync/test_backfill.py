@@ -29,8 +29,9 @@ from tests.unit.node.ledger.test_retention import is_stored_elsewhere
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, memory_world
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 FIRST = 9
 

@@ -14,8 +14,9 @@ from agentworld_node.sync import blob_repair, peer_discovery
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.unit.node.material import peer_id, registrations
-from tests.unit.node.running import MemoryWorld, eventually
+from tests.unit.node.running import MemoryWorld
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 
 @pytest.fixture

@@ -24,8 +24,9 @@ from agentworld_node.sync.blobs import GET_CONTENT, PIECES_PER_REQUEST, BlobExch
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import make_genesis, registrations
-from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
+from tests.unit.node.running import PATIENCE, MemoryWorld
 from tests.unit.node.storage.damage import flip_blob
+from tests.waiting import eventually
 
 WORLD = "aurora"
 RNG = random.Random(5)

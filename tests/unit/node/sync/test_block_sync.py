@@ -34,7 +34,8 @@ from tests.unit.core.world.agents import register
 from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import settings_of
 from tests.unit.node.rig import ME, Rig, rig
-from tests.unit.node.running import PATIENCE, eventually
+from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 HEADS = topic("aurora", "head")
 

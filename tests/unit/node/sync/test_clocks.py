@@ -20,7 +20,8 @@ from agentworld_node.cli.commands.submit import _send
 from agentworld_node.cli.formats import Output
 from agentworld_node.sync import clocks
 from tests.unit.node.material import PARAMETERS, Material, registrations, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 TEN_MINUTES_MS = 600_000
 OTHERS = ("v1", "v2", "v3")

@@ -28,8 +28,9 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.material import Material
 from tests.unit.node.rig import ME, rig
-from tests.unit.node.running import PATIENCE, eventually, get, memory_world
+from tests.unit.node.running import PATIENCE, get, memory_world
 from tests.unit.node.sync.peer_sets import offer
+from tests.waiting import eventually
 
 assert evidence_commands.evidence_app is not None, "importing it registers its commands"
 

@@ -27,7 +27,8 @@ from tests.memory_network import MemoryHub
 from tests.unit.control.founders import Founders
 from tests.unit.control.parties import SharedPoller, SharedWorld
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, peer_id, registrations, signer
-from tests.unit.node.running import eventually, memory_world
+from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 
 @pytest.mark.slow

@@ -32,7 +32,7 @@ from tests.unit.core.world.agents import register
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import settings_of
 from tests.unit.node.rig import ME, Rig, rig
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 HEAD = head_key("aurora")
 MEMBERSHIP = membership_key("aurora")

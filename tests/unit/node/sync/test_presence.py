@@ -15,7 +15,8 @@ from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
 from tests.unit.node.rig import Rig, rig
-from tests.unit.node.running import eventually, memory_world
+from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from agentworld_node.sync import signed_set
 from agentworld_node.sync.signed_set import RefusedMessages, SetComparison, SignedSet, SignedSetExchange
 from tests.memory_network import MemoryHub
 from tests.unit.core.membership.worlds import WORLD, statement
-from tests.unit.node.running import eventually
+from tests.waiting import eventually
 
 
 class Signed(SignedSet[Revocation]):

@@ -17,9 +17,10 @@ from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
 from tests.unit.node.maintenance.data_dirs import files_below
 from tests.unit.node.material import identity, registrations
-from tests.unit.node.running import MemoryWorld, eventually
+from tests.unit.node.running import MemoryWorld
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
 
 
 @pytest.fixture

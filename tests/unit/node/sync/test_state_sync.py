@@ -29,8 +29,9 @@ from tests.unit.node.conftest import ALONE
 from tests.unit.node.maintenance.data_dirs import long_chain, needed_blobs
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import ME, Rig, rig
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
 from tests.unit.node.storage.damage import flip_blob
+from tests.waiting import eventually
 
 
 @pytest.fixture(scope="module")

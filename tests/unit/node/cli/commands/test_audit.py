@@ -19,7 +19,8 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
 from agentworld_node.cli.commands import audit
 from agentworld_node.storage.audit_log import AUDIT
 from tests.unit.node.material import Material, next_epoch, registrations, revocation, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 LEAKED = signer("leaked").key_id
 

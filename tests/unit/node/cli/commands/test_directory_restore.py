@@ -13,7 +13,8 @@ from typer.testing import CliRunner
 from agentworld_core.codec import encode
 from agentworld_node.cli.app import FAILED, app
 from tests.unit.node.material import Material, next_epoch
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 
 async def restore(world: MemoryWorld, source: object) -> tuple[int, list[dict[str, Any]]]:

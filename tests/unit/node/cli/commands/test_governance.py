@@ -18,7 +18,8 @@ from agentworld_client.keys import save
 from agentworld_node.cli.app import FAILED, app
 from agentworld_node.cli.commands import proposal as governance
 from tests.unit.node.material import Material, signer
-from tests.unit.node.running import MemoryWorld, eventually, memory_world
+from tests.unit.node.running import MemoryWorld, memory_world
+from tests.waiting import eventually
 
 LEAKED = signer("leaked").key_id
 
