@@ -62,12 +62,14 @@ class KubeServer:
     """Serves a ``FakeKube`` over HTTP, implementing the part of the Kubernetes API that the operator uses.
 
     ``on_write`` is called after each write and before its response, with the client's bearer token and a description of
-    the written object.
+    the written object. ``refused`` counts the requests that have failed because of ``fail_with``.
     """
 
     def __init__(self, kube: FakeKube):
         self.kube = kube
         self.on_write: Callable[[str, str], None] = lambda _who, _what: None
+        self.refused = 0
+        self._failure_status = 0
         self._texts: dict[str, tuple[str, str]] = {}
         self._changes: deque[tuple[int, str, dict[str, Any]]] = deque(maxlen=WATCH_HISTORY_SIZE)
         self._watches: list[tuple[str, asyncio.Queue[tuple[str, dict[str, Any]]]]] = []
@@ -77,6 +79,15 @@ class KubeServer:
     def watches(self) -> int:
         """The number of open watches."""
         return len(self._watches)
+
+    def fail_with(self, status: int) -> None:
+        """End the open watches with an error event, and answer all requests with this HTTP status until ``recover``."""
+        self._failure_status = status
+        for _, queue in self._watches:
+            queue.put_nowait(("ERROR", {"kind": "Status", "code": status}))
+
+    def recover(self) -> None:
+        self._failure_status = 0
 
     def app(self) -> web.Application:
         app = web.Application(client_max_size=16 * 2**20)
@@ -90,6 +101,9 @@ class KubeServer:
                 queue.put_nowait((event, obj))
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
+        if status := self._failure_status:
+            self.refused += 1
+            return web.json_response({"kind": "Status", "code": status}, status=status)
         discovery = _discovery(request.path)
         if discovery is not None:
             return web.json_response(discovery)
@@ -167,8 +181,10 @@ class KubeServer:
         try:
             while True:
                 event, obj = await queue.get()
-                if has_labels(obj, labels):
+                if event == "ERROR" or has_labels(obj, labels):
                     await stream.write(json.dumps({"type": event, "object": obj}).encode() + b"\n")
+                if event == "ERROR":
+                    return stream
         except ConnectionError:
             return stream
         finally:
