@@ -28,6 +28,7 @@ def cluster() -> Iterator[Cluster]:
             started.start()
         yield started
     finally:
+        started.disconnect()
         if kept_name is None:
             started.tool("down", "--purge")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import re
-import select
 import shlex
 import signal
 import subprocess
@@ -20,8 +20,9 @@ from typing import Any
 import yaml
 
 from localcluster.processes import signal_process
-from tests import readme
+from tests import readme, waiting
 from tests.e2e import kind_access
+from tests.e2e.api_reader import ApiReader, CommandFailed
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TOOL = str(REPOSITORY / "hack/cluster/cluster")
@@ -39,10 +40,6 @@ TIMEOUT_SECONDS = 300
 Body = dict[str, Any]
 
 
-class CommandFailed(Exception):
-    """A command such as kubectl exited with an error. The message contains its stderr."""
-
-
 def wait_until(
     what: str,
     check: Callable[[], bool],
@@ -56,17 +53,19 @@ def wait_until(
     A CommandFailed from ``check`` counts as False, because an object may not exist yet or the API server may be
     overloaded. On timeout, raise an AssertionError that includes ``explain()``.
     """
-    started = time.monotonic()
-    while True:
-        last_error = ""
+    started, last_error = time.monotonic(), ""
+
+    def is_met() -> bool:
+        nonlocal last_error
         try:
-            if check():
-                return time.monotonic() - started
+            last_error = ""
+            return check()
         except CommandFailed as error:
             last_error = f"{error}\n"
-        if time.monotonic() - started > seconds:
-            raise AssertionError(f"after {seconds:.0f} s still waiting for: {what}\n{last_error}{explain()}")
-        select.select([], [], [], pause)
+            return False
+
+    waiting.wait_until(is_met, what, seconds=seconds, pause=pause, explain=lambda: f"{last_error}{explain()}")
+    return time.monotonic() - started
 
 
 class Cluster:
@@ -77,7 +76,19 @@ class Cluster:
 
     def tool(self, *words: str) -> str:
         """Run a subcommand of the cluster tool and return its output."""
-        return _run([TOOL, "--name", self.name, *words])
+        try:
+            return _run([TOOL, "--name", self.name, *words])
+        finally:
+            self.disconnect()  # the tool may have replaced the cluster, or installed CRDs
+
+    @cached_property
+    def api(self) -> ApiReader:
+        return ApiReader(_run([TOOL, "--name", self.name, "kubeconfig"]).strip())
+
+    def disconnect(self) -> None:
+        """Close the connection to the API server. The next read opens another."""
+        if api := vars(self).pop("api", None):
+            api.close()
 
     @cached_property
     def provider(self) -> str:
@@ -137,8 +148,7 @@ class Cluster:
         return _run([TOOL, "--name", self.name, "kubectl", *words], text)
 
     def operator_pods(self) -> list[Body]:
-        output = self.kubectl("-n", SYSTEM, "get", "pods", "-l", OPERATOR, "-o", "json")
-        return list(json.loads(output)["items"])
+        return self.api.find("pods", SYSTEM, OPERATOR)
 
     def kill_operator(self) -> None:
         """Force-delete the operator's pods. Their Deployment replaces them."""
@@ -176,16 +186,22 @@ class Namespace:
 
     def get(self, kind: str, name: str) -> Body:
         """Return an object. Raise CommandFailed if it does not exist."""
-        return dict(json.loads(self.kubectl("get", kind, name, "-o", "json")))
+        return self.cluster.api.get(kind, self.name, name)
 
     def find(self, kinds: str, selector: str = "") -> list[Body]:
         """Return the objects of the comma-separated ``kinds`` that match a label selector."""
-        words = ["-l", selector] if selector else []
-        return list(json.loads(self.kubectl("get", kinds, *words, "-o", "json"))["items"])
+        return self.cluster.api.find(kinds, self.name, selector)
 
     def patch(self, kind: str, name: str, spec: Body) -> None:
         """Merge-patch an object's spec."""
         self.kubectl("patch", kind, name, "--type=merge", "-p", json.dumps({"spec": spec}))
+
+    def write_secret(self, name: str, entries: dict[str, str]) -> None:
+        data = {key: base64.b64encode(value.encode()).decode() for key, value in entries.items()}
+        self.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
+
+    def read_secret(self, name: str, key: str = "token") -> str:
+        return base64.b64decode(self.get("secret", name)["data"][key]).decode()
 
     def status(self, kind: str, name: str) -> Body:
         """Return an object's status, or an empty dict if it has none yet."""
@@ -193,13 +209,12 @@ class Namespace:
 
     def condition(self, kind: str, name: str, condition: str) -> Body:
         """Return an object's condition of this type, or an empty dict if it has none."""
-        rows = self.status(kind, name).get("conditions", [])
-        return next((row for row in rows if row["type"] == condition), {})
+        return _condition_of(self.get(kind, name), condition)
 
     def is_true(self, kind: str, name: str, condition: str) -> bool:
         """Return whether a condition is True for the object's current generation."""
-        row = self.condition(kind, name, condition)
-        generation = self.get(kind, name)["metadata"]["generation"]
+        resource = self.get(kind, name)
+        row, generation = _condition_of(resource, condition), resource["metadata"]["generation"]
         return row.get("status") == "True" and row.get("observedGeneration", generation) == generation
 
     def reasons(self) -> list[str]:
@@ -288,8 +303,8 @@ class RunningWorld:
         """Return a node's /v1/status through the API server's proxy, or an empty dict if it does not respond."""
         path = f"/api/v1/namespaces/{self.namespace.name}/pods/{pod}:8080/proxy/v1/status"
         try:
-            return dict(json.loads(self.namespace.cluster.kubectl("get", "--raw", path)))
-        except (CommandFailed, ValueError):
+            return self.namespace.cluster.api.read(path)
+        except CommandFailed:
             return {}
 
     def nodes(self) -> dict[str, Body]:
@@ -379,6 +394,11 @@ class RunningWorld:
                 yield f"http://127.0.0.1:{port.group(1)}"
             finally:
                 os.killpg(process.pid, signal.SIGTERM)
+
+
+def _condition_of(resource: Body, condition: str) -> Body:
+    rows = (resource.get("status") or {}).get("conditions", [])
+    return next((row for row in rows if row["type"] == condition), {})
 
 
 def in_sync(node: Body) -> bool:

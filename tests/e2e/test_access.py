@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import hashlib
 import http.client
@@ -46,17 +45,10 @@ class Vault(RunningWorld):
         self.directory, self.authority, self.ca_file = directory, Authority(), directory / "ca.crt"
         self.ca_file.write_text(self.authority.pem)
 
-    def write_secret(self, name: str, entries: dict[str, str]) -> None:
-        data = {key: base64.b64encode(value.encode()).decode() for key, value in entries.items()}
-        self.namespace.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
-
-    def read_secret(self, name: str, key: str = "token") -> str:
-        return base64.b64decode(self.namespace.get("secret", name)["data"][key]).decode()
-
     def issue_certificate(self) -> str:
         """Store a new certificate in the World's Secret, and return its fingerprint."""
         certificate = self.authority.issue([self.host])
-        self.write_secret("vault-tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+        self.namespace.write_secret("vault-tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
         return describe_certificate(certificate.chain).fingerprint
 
     def served_fingerprint(self) -> str:
@@ -124,8 +116,8 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     namespace: Namespace, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     vault = Vault(namespace, tmp_path)
-    vault.write_secret("bot", {"token": f"{BOT}\n"})
-    vault.write_secret("auditor", {"token": AUDITOR})
+    vault.namespace.write_secret("bot", {"token": f"{BOT}\n"})
+    vault.namespace.write_secret("auditor", {"token": AUDITOR})
     vault.issue_certificate()
 
     with Traffic(f"{vault.url},{vault.plain_url}", token=BOT, ca_file=vault.ca_file) as patient:
@@ -141,7 +133,7 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     assert vault.status["endpoints"]["gateway"].startswith("https://")
     assert [vault.status_code(""), vault.status_code(AUDITOR), vault.status_code(BOT, "/metrics")] == [401, 200, 403]
 
-    pods, old_token = vault.pod_identities(), vault.read_secret("vault-token-team")
+    pods, old_token = vault.pod_identities(), vault.namespace.read_secret("vault-token-team")
     token_file = tmp_path / "token"
     token_file.write_text(old_token)
     # This client never retries, so it reports every failed request.
@@ -151,8 +143,8 @@ def test_protection_renewal_rotation_and_revocation_under_load(
         renewal_seconds = vault.wait("the new certificate is served", lambda: vault.served_fingerprint() == fingerprint)
 
         vault.set_tokens(generation=2)
-        vault.wait("the Secret has a new token", lambda: vault.read_secret("vault-token-team") != old_token)
-        new_token = vault.read_secret("vault-token-team")
+        vault.wait("the Secret has a new token", lambda: vault.namespace.read_secret("vault-token-team") != old_token)
+        new_token = vault.namespace.read_secret("vault-token-team")
         assert [vault.status_code(new_token), vault.status_code(old_token)] == [200, 200]
         (tmp_path / "new").write_text(new_token)
         (tmp_path / "new").replace(token_file)
@@ -163,7 +155,7 @@ def test_protection_renewal_rotation_and_revocation_under_load(
             assert stream.status == 200
             assert stream.read1()
             cut = pool.submit(read_until_cut, stream)
-            vault.write_secret("auditor", {"token": f"replacement-{AUDITOR[::-1]}"})
+            vault.namespace.write_secret("auditor", {"token": f"replacement-{AUDITOR[::-1]}"})
             edited = time.monotonic()
             stream_seconds = cut.result(TIMEOUT_SECONDS) - edited
         assert vault.status_code(AUDITOR) == 401
@@ -180,7 +172,7 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     assert "vault-3" in vault.plugin("status", "vault")
     vault.wait_reasons("AccessUpdated")
     text = vault.public_text()
-    secrets = [BOT, AUDITOR, old_token, new_token, vault.read_secret("vault-internal", "key")]
+    secrets = [BOT, AUDITOR, old_token, new_token, vault.namespace.read_secret("vault-internal", "key")]
     assert not [secret for secret in secrets if secret in text or token_digest(secret) in text]
     assert "PRIVATE KEY" not in text
     with capsys.disabled():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from json import loads
 
 import pytest
 
@@ -100,7 +99,7 @@ def without_operator(cluster: Cluster) -> Iterator[None]:
 def firing_alerts(ward: RunningWorld) -> set[str]:
     """Return the codes of the alerts that the Alertmanager lists as unresolved."""
     path = f"/api/v1/namespaces/{ward.namespace.name}/services/alertmanager:9093/proxy/api/v2/alerts"
-    return {alert["labels"]["alertname"] for alert in loads(ward.namespace.cluster.kubectl("get", "--raw", path))}
+    return {alert["labels"]["alertname"] for alert in ward.namespace.cluster.api.read(path)}
 
 
 def test_alertmanager_receives_and_resolves_the_alert_for_an_unresponsive_validator(ward: RunningWorld) -> None:

@@ -1,4 +1,4 @@
-"""Deploy examples/gitops with ``kubectl apply -k``, and change its rules by commits while its agents act.
+"""Deploy examples/gitops-tls with ``kubectl apply -k``, and change its rules by commits while its agents act.
 
 The tests share one town, and each leaves it with the original rules. ``pytest -s`` prints the time that changes take.
 """
@@ -17,9 +17,10 @@ import pytest
 
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import AgentWorldError
 from agentworld_operator.leadership import LEASE
 from tests.e2e.kube import TIMEOUT_SECONDS, TOOL, Body, Cluster, Namespace, signal_pod, wait_until
-from tests.e2e.town import MODULES, Town
+from tests.e2e.town import MODULES, ProtectedTown, Town
 
 FOLK = "app.kubernetes.io/name=folk"
 
@@ -30,8 +31,8 @@ def town(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     namespace = Namespace(cluster, "gitops")
     namespace.create()
     try:
-        running = Town(namespace, tmp_path_factory.mktemp("repository"))
-        running.sync()
+        running = ProtectedTown(namespace, tmp_path_factory.mktemp("repository"))
+        running.deploy()
         seconds = running.wait_module() + running.wait_module(name="looks")
         print(f"from the first apply to active: {seconds:.1f} s")
         running.wait_ready()
@@ -46,7 +47,8 @@ def wait_for_event(town: Town, kind: str, *, start: int | None = None, agent: st
     """Wait for an event, from height ``start`` or else from the next block."""
 
     async def wait() -> None:
-        async with asyncio.timeout(TIMEOUT_SECONDS), GatewayClient(town.url, patience=TIMEOUT_SECONDS) as client:
+        client = GatewayClient(town.url, patience=TIMEOUT_SECONDS, **town.credentials)
+        async with asyncio.timeout(TIMEOUT_SECONDS), client:
             blocks: Any = client.events(start, wanted=EventFilter((kind,), agent))
             async with aclosing(blocks):
                 await anext(blocks)
@@ -68,6 +70,18 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
     status = town.module()
     row = town.namespace.kubectl("get", "worldmodule", "town", "--no-headers").split()
     assert {"True", status["version"], status["sourceHash"][:12], str(status["sinceHeight"])} <= set(row)
+
+
+def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network(town: Town) -> None:
+    async def refusal_code(url: str, **credentials: str) -> str:
+        async with GatewayClient(url, **credentials) as client:
+            with pytest.raises(AgentWorldError) as refusal:
+                await client.head()
+        return refusal.value.code
+
+    assert asyncio.run(refusal_code(town.url, ca_file=town.credentials["ca_file"])) == "unauthenticated"
+    assert asyncio.run(refusal_code(town.url.replace("https:", "http:"))) == "tls_required"
+    assert town.status["access"]["peers"] == "Members"
 
 
 def test_edit_changes_a_rule_under_load_and_revert_restores_it_with_the_current_state(town: Town) -> None:

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.kube import TIMEOUT_SECONDS, Body, CommandFailed, Namespace, RunningWorld, world
+from tests.e2e.api_reader import CommandFailed
+from tests.e2e.kube import TIMEOUT_SECONDS, Body, Namespace, RunningWorld, world
 from tests.unit.operator.deployment_tools import verdict
 
 RULES = 'from agentworld import on\n\n\n@on("lake.fish")\ndef fish(state, action):\n    return 1\n'

@@ -15,7 +15,8 @@ from agentworld_client.audit.verifier import BundleStore, VerificationReport, Ve
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
-from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, CommandFailed, Namespace, RunningWorld, in_sync, wait_until, world
+from tests.e2e.api_reader import CommandFailed
+from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
 from tests.e2e.traffic import Traffic, assert_each_once, commit
 
 LEASE_SECONDS = 15

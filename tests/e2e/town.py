@@ -8,14 +8,17 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import cached_property
+from contextlib import contextmanager, suppress
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import AgentWorldError
+from tests.authority import Authority
 from tests.e2e.kube import REPOSITORY, Body, Namespace, RunningWorld
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.traffic import Traffic, assert_each_once
@@ -28,10 +31,14 @@ HARVEST = "add(person(action.actor), goods, 1)"
 class Town(RunningWorld):
     """The World of examples/gitops, which the test changes by commits to a copy of the example."""
 
+    overlay = "gitops"
+
     def __init__(self, namespace: Namespace, repository: Path):
         super().__init__(namespace, "town")
         self.repository = repository
-        for example in ("gitops", "town"):
+        self.credentials: dict[str, str] = {}
+        """The arguments ``token`` and ``ca_file`` of a client, if the World needs them."""
+        for example in ("gitops", "gitops-tls", "town"):
             shutil.copytree(REPOSITORY / "examples" / example, repository / example)
         self.git("init", "--initial-branch=main")
         self.git("add", ".")
@@ -48,7 +55,7 @@ class Town(RunningWorld):
         subprocess.run(command, cwd=self.repository, env=environment, stdout=subprocess.DEVNULL, check=True)
 
     def sync(self) -> None:
-        self.namespace.kubectl("apply", "-k", str(self.repository / "gitops"))
+        self.namespace.kubectl("apply", "-k", str(self.repository / self.overlay))
 
     def edit(self, file: str, old: str, new: str) -> int:
         """Replace the first occurrence of a text, commit and apply the change, and return its line number."""
@@ -80,7 +87,7 @@ class Town(RunningWorld):
         """Call a method of GatewayClient."""
 
         async def call() -> Any:
-            async with GatewayClient(self.url) as client:
+            async with GatewayClient(self.url, **self.credentials) as client:
                 return await getattr(client, method)(*arguments)
 
         return asyncio.run(call())
@@ -93,7 +100,7 @@ class Town(RunningWorld):
         """Have a new agent work once, and return the number of goods that the active rules give it."""
 
         async def work() -> None:
-            async with connect(self.url, key=keys.generate(), agent=name) as worker:
+            async with connect(self.url, key=keys.generate(), agent=name, **self.credentials) as worker:
                 await worker.register()
                 await worker.act("town.work")
 
@@ -103,13 +110,56 @@ class Town(RunningWorld):
     @contextmanager
     def under_load(self) -> Iterator[Traffic]:
         """Submit actions around the block, then check that each acknowledged action is in the ledger once."""
-        with Traffic(self.url) as traffic:
+        with Traffic(self.url, **self.credentials) as traffic:
             wait_for_commit(self, traffic)
             yield traffic
             wait_for_commit(self, traffic)
-        assert_each_once(self.url, traffic.committed)
+        assert_each_once(self.url, traffic.committed, **self.credentials)
 
     def verify_replay(self) -> None:
         """Run ``agentworld verify --replay``, which must succeed."""
         command = [sys.executable, "-m", "agentworld_node", "verify", "--replay", "--gateway", self.url]
-        subprocess.run(command, env={**os.environ, "XDG_DATA_HOME": str(self.repository / "data")}, check=True)
+        variables = {f"AGENTWORLD_{name.upper()}": value for name, value in self.credentials.items()}
+        subprocess.run(
+            command, env={**os.environ, **variables, "XDG_DATA_HOME": str(self.repository / "data")}, check=True
+        )
+
+
+class ProtectedTown(Town):
+    """The town of examples/gitops-tls, which has TLS, tokens and a closed peer network."""
+
+    overlay = "gitops-tls"
+
+    @cached_property
+    def url(self) -> str:
+        return self.gateway_url().replace("http:", "https:")
+
+    def deploy(self) -> None:
+        """Store a certificate and apply the example, as the guide does. Then get credentials for this machine."""
+        authority, ca_file = Authority(), self.repository / "ca.crt"
+        ca_file.write_text(authority.pem)
+
+        def store_certificate(*hosts: str) -> None:
+            certificate = authority.issue(hosts)
+            entries = {"tls.crt": certificate.chain, "tls.key": certificate.private_key, "ca.crt": authority.pem}
+            self.namespace.write_secret("town-tls", entries)
+
+        store_certificate("town-gateway")
+        self.sync()
+        # The tests connect to the Service's address, which is known only now.
+        self.wait("the gateway has a Service", lambda: bool(self.url))
+        store_certificate("town-gateway", str(urlsplit(self.url).hostname))
+        self.wait("the token exists", lambda: bool(self.namespace.read_secret("town-token-folk")))
+        self.credentials = {"token": self.namespace.read_secret("town-token-folk"), "ca_file": str(ca_file)}
+
+    def wait_ready(self) -> None:
+        """Wait by conditions and as a client, because the API server's proxy cannot pass a token on to a node."""
+
+        def answers() -> bool:
+            with suppress(AgentWorldError):
+                return bool(self.read("status"))
+            return False
+
+        for condition in ("Ready", "AccessApplied", "CertificateValid"):
+            self.wait(f"World is {condition}", partial(self.namespace.is_true, "aw", self.name, condition))
+        self.wait("the gateway serves the certificate for its address", answers)
