@@ -10,10 +10,14 @@ BIN := $(VENV)/bin
 PASSED_TESTS := build/passed-tests.txt
 # The record of a `make test` that has run already. With it, `make test-all` runs only the remaining tests.
 SKIP_PASSED ?=
+# A commit hash. With it, only a third of the further cases of slow unit and simulation tests run, as in CI.
+ROTATE ?=
 # Each target records the wall and CPU time of its tests here.
-TIMES = build/test-times/$@.tsv
+TIMES_DIR := build/test-times
+TIMES = $(TIMES_DIR)/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
-PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
+PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED)) \
+  $(if $(ROTATE),--rotate=$(ROTATE))
 CLUSTER := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the development environment if it exists.
@@ -60,6 +64,14 @@ test: setup kubernetes-tools ## The quick tests of all parts; needs only Python
 	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed=$(PASSED_TESTS) \
 	  --record-times=$(TIMES) --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
 	@echo 'Slow tests and tests that need a cluster were left out. `make test-all` runs them too.'
+
+.PHONY: budget
+budget: ## Check the times of the last `make test` against its budget, and list the tests that should be marked slow
+	@$(BIN)/python -m tests.budget $(TIMES_DIR)/test.tsv
+
+.PHONY: times
+times: ## List the most expensive test files, from the last run of each test target
+	@$(BIN)/python -m tests.times $(wildcard $(TIMES_DIR)/*.tsv)
 
 .PHONY: test-all
 test-all: SEEDS = 8

@@ -15,7 +15,7 @@ import pytest
 
 from agentworld_core import native
 
-pytest_plugins = ["tests.passed_tests", "tests.text_snapshots", "tests.times"]
+pytest_plugins = ["tests.passed_tests", "tests.rotation", "tests.text_snapshots", "tests.times"]
 
 TESTS = Path(__file__).parent
 
@@ -106,6 +106,16 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("sim_seed", range(metafunc.config.getoption("--sim-seeds")) if only is None else [only])
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """For `make test`, do not import the files that cannot have a quick test, because they never name that marker."""
+    is_test_file = collection_path.match("test_*.py") and TESTS in collection_path.parents
+    if config.option.markexpr != "quick" or not is_test_file:
+        return None
+    if collection_path.relative_to(TESTS).parts[0] in QUICK_BY_DEFAULT:
+        return None
+    return None if "mark.quick" in collection_path.read_text(encoding="utf-8") else True
+
+
 gc.disable()
 
 
@@ -128,7 +138,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("long"):
             item.add_marker("slow")  # so that `-m "not slow"` leaves out long tests too
         elif kind in QUICK_BY_DEFAULT and not item.get_closest_marker("slow"):
-            item.add_marker("quick")
+            item.add_marker(pytest.mark.quick(by_default=True))
         if item.nodeid.startswith(RERUN_WITH_NATIVE) and "with_and_without_native" not in item.fixturenames:
             item.add_marker("rerun_with_native")
         if kind in TIME_LIMITS:

@@ -2,9 +2,9 @@
 
 ``--record-times=FILE`` writes one row per test. ``python -m tests.times FILE...`` prints the report.
 
-A test's time includes its fixtures, so the first test that uses a shared fixture pays for it. CPU time covers the
-pytest process and the subprocesses that ended during the test. It leaves out detached worlds and the pods of a cluster,
-which show only in the wall time.
+A test's time includes its fixtures. A shared fixture therefore counts for the first test that uses it, and the CPU time
+of its processes for the last one. CPU time covers the pytest process and the subprocesses that ended during the test.
+It leaves out detached worlds and the pods of a cluster, which show only in the wall time.
 """
 
 from __future__ import annotations
@@ -20,16 +20,19 @@ from pathlib import Path
 import pytest
 
 REPORTED_FILES = 20
+_LAST_READING = pytest.StashKey[float]()
 
 
 @dataclass
 class Cost:
-    """The seconds that one test, or all tests of a file, took."""
+    """The seconds that one test took."""
 
     wall: float = 0.0
     cpu: float = 0.0
     call_cpu: float = 0.0
     """The part of ``cpu`` that was spent outside fixtures."""
+    is_chosen: bool = False
+    """Whether the test has the marker ``quick`` explicitly, and not as the default of its directory."""
 
 
 def cpu_seconds() -> float:
@@ -49,28 +52,20 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Recorder(path))
 
 
-def pytest_runtest_logstart() -> None:
-    _meter.restart()
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    item.stash[_LAST_READING] = cpu_seconds()
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add our measurements to the report, with which pytest-xdist sends them to the controller."""
     report = yield
-    report.cpu_seconds = _meter.restart()  # pytest-xdist sends additional attributes along with the report
+    previous, item.stash[_LAST_READING] = item.stash[_LAST_READING], cpu_seconds()
+    report.cpu_seconds = item.stash[_LAST_READING] - previous
+    report.is_chosen = any(not marker.kwargs.get("by_default") for marker in item.iter_markers("quick"))
     return report
-
-
-class _Meter:
-    def __init__(self) -> None:
-        self._started = cpu_seconds()
-
-    def restart(self) -> float:
-        """Return the CPU seconds since the previous call."""
-        previous, self._started = self._started, cpu_seconds()
-        return self._started - previous
-
-
-_meter = _Meter()
 
 
 class Recorder:
@@ -84,24 +79,29 @@ class Recorder:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         cost = self._costs[report.nodeid]
-        cpu = getattr(report, "cpu_seconds", 0.0)  # the report about a crashed worker has none
+        cpu = getattr(report, "cpu_seconds", 0.0)  # the report about a crashed worker has no measurements
         cost.wall += report.duration
         cost.cpu += cpu
+        cost.is_chosen = getattr(report, "is_chosen", False)
         if report.when == "call":
             cost.call_cpu = cpu
 
     def pytest_sessionfinish(self) -> None:
         with self._path.open("w", encoding="utf-8", newline="") as file:
             writer = csv.writer(file, delimiter="\t", lineterminator="\n")
-            writer.writerow(["wall", "cpu", "call_cpu", "test"])
+            writer.writerow(["wall", "cpu", "call_cpu", "chosen", "test"])
             for test_id, cost in self._costs.items():
-                writer.writerow([f"{cost.wall:.3f}", f"{cost.cpu:.3f}", f"{cost.call_cpu:.3f}", test_id])
+                seconds = (f"{value:.3f}" for value in (cost.wall, cost.cpu, cost.call_cpu))
+                writer.writerow([*seconds, "yes" if cost.is_chosen else "no", test_id])
 
 
 def read_costs(path: Path) -> dict[str, Cost]:
+    """Return the costs that a ``Recorder`` has written, by test id."""
     with path.open(encoding="utf-8", newline="") as file:
-        rows = csv.DictReader(file, delimiter="\t")
-        return {row["test"]: Cost(float(row["wall"]), float(row["cpu"]), float(row["call_cpu"])) for row in rows}
+        return {
+            row["test"]: Cost(float(row["wall"]), float(row["cpu"]), float(row["call_cpu"]), row["chosen"] == "yes")
+            for row in csv.DictReader(file, delimiter="\t")
+        }
 
 
 def format_report(paths: Iterable[Path]) -> str:

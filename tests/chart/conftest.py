@@ -12,7 +12,13 @@ from tests.chart.helm import Helm, Render
 from tests.chart.toolsets import pytest_runtest_makereport, require, toolset_parameters  # noqa: F401 - a pytest hook
 
 
-@pytest.fixture(scope="module", params=toolset_parameters())
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Keep API servers out of `make test`, which starts one for the operator in tests/integration/kube."""
+    if "api" in item.fixturenames:
+        item.add_marker("slow")
+
+
+@pytest.fixture(scope="session", params=toolset_parameters())
 def toolset(request: pytest.FixtureRequest) -> Toolset:
     return request.param
 
@@ -27,9 +33,9 @@ def render(helm: Helm) -> Render:
     return helm.render
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def api(toolset: Toolset, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    """An API server with our CRDs. It stops with the module, because even an idle one uses CPU."""
+    """An API server with our CRDs. It starts once for each version."""
     require(toolset, "kube-apiserver", "etcd")
     with api_server(toolset, tmp_path_factory.mktemp("api-server")) as server:
         install_definitions(server)

@@ -7,22 +7,21 @@ import pytest
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan import services
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
-from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import api_server
 from tests.chart.test_chart_on_api_server import place
-from tests.chart.toolsets import require
+from tests.chart.toolsets import find_toolsets, require
 from tests.unit.core.manifests.samples import world
 
 IPV6 = "fd97::/112"
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
     ("ranges", "own"), [(IPV6, "::1"), (f"10.97.0.0/16,{IPV6}", "127.0.0.1")], ids=["IPv6 alone", "both"]
 )
-def test_world_objects_are_accepted_on_ipv6_only_and_dual_stack_clusters(
-    toolset: Toolset, tmp_path: Path, ranges: str, own: str
-) -> None:
-    require(toolset, "kube-apiserver", "etcd")
+def test_world_objects_are_accepted_on_ipv6_only_and_dual_stack_clusters(tmp_path: Path, ranges: str, own: str) -> None:
+    toolset = require(find_toolsets()[0], "kube-apiserver", "etcd")  # each case needs a server, so one version must do
     plan, image = plan_world(world(observers={"replicas": 1}), [], []), Image(reference="node:1")
     made = [
         services.peers_service(plan),

@@ -36,6 +36,12 @@ class ReleasedWorld:
     gateway: str
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Have `make test` start only the oldest release's world, which also needs a migration."""
+    if "relic" in item.fixturenames and item.callspec.params["release"] != RELEASE:
+        item.add_marker("slow")
+
+
 @pytest.fixture(scope="session", params=RELEASES, ids=lambda directory: directory.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Return the directory with the files of each release in turn."""

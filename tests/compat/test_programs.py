@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.gateway import GatewayClient
 from agentworld_node.cli import main
 from tests.compat import client
 from tests.compat.conftest import ReleasedWorld
@@ -77,6 +78,8 @@ def test_commands_and_routes_keep_their_flags_exit_codes_and_fields(
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
     # After an earlier test has used a bucket, commands exit through os._exit, which would end pytest with status 0.
     monkeypatch.setattr("os._exit", sys.exit)
+    # One command addresses a closed port, and would retry for ten seconds.
+    monkeypatch.setitem(GatewayClient.__init__.__kwdefaults__, "patience", 2.0)
     before = {item["command"]: item for item in json.loads((release / "commands.json").read_text())}
     broken = []
     found = observe(run, keys=relic.folder, archive=release / "export.tar", stopped=relic.stopped)

@@ -73,9 +73,9 @@ class Kubernetes:
         return str(answer.body["status"]["token"])
 
 
-@pytest.fixture(scope="module", params=toolset_parameters(pytest.mark.quick))
+@pytest.fixture(scope="module", params=toolset_parameters())
 def toolset(request: pytest.FixtureRequest) -> Toolset:
-    """The Kubernetes version under test. A test that uses it is quick with the first version, and slow otherwise."""
+    """The Kubernetes version under test."""
     return request.param
 
 

@@ -24,7 +24,7 @@ from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import DEFINITIONS, ApiServer, running
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
-from tests.chart.toolsets import require
+from tests.chart.toolsets import require, toolset_parameters
 from tests.integration.kube.conftest import Kubernetes
 from tests.waiting import wait_until
 
@@ -111,6 +111,12 @@ def create_pod_environment(kubernetes: Kubernetes, directory: Path) -> dict[str,
         "HOME": str(directory),
         "PYTHONPATH": os.pathsep.join([str(ROOT / "node"), str(ROOT / "operator")]),
     }
+
+
+@pytest.fixture(scope="module", params=toolset_parameters(pytest.mark.quick))
+def toolset(request: pytest.FixtureRequest) -> Toolset:
+    """The Kubernetes version under test. `make test` runs these tests with the first version."""
+    return request.param
 
 
 @pytest.fixture(scope="module")

@@ -10,6 +10,7 @@ import trio
 from libp2p.abc import IHost, INetStream
 from libp2p.peer.id import ID
 from libp2p.stream_muxer.exceptions import MuxedStreamEOF
+from trio.testing import MockClock
 
 from agentworld_node.network.libp2p.channels import Channels
 
@@ -83,4 +84,4 @@ def test_a_stream_that_fails_during_cancellation_does_not_crash_the_host(case: A
         async with trio.open_nursery() as nursery:
             await case(stream, nursery)
 
-    trio.run(main)
+    trio.run(main, clock=MockClock(autojump_threshold=0))
