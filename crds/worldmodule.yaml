@@ -131,10 +131,11 @@ spec:
                     maxLength: 253
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[_a-zA-Z0-9][-._a-zA-Z0-9]*\.(py|wasm|wat)$')
-                      message: 'is not the file name of a module: use a key of the ConfigMap that ends in .py, .wasm or .wat,
-                        such as town.py'
+                      message: 'is not the file name of a module: use a key of the ConfigMap that ends in .py or .wasm, such
+                        as town.py'
               parameters:
-                description: 'Values for the top-level constants of the Python source, such as TAX: 20.'
+                description: 'Values for the top-level constants of the Python source, such as TAX: 20. The rules see the
+                  keys of a map in sorted order.'
                 type: object
                 maxProperties: 64
                 x-kubernetes-preserve-unknown-fields: true

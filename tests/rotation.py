@@ -37,7 +37,9 @@ def find_omitted(items: list[pytest.Item], shard: int) -> set[pytest.Item]:
     for item in items:
         if not item.nodeid.startswith(ROTATING) or item.get_closest_marker("long"):
             continue
-        function = item.nodeid.partition("[")[0]
+        # A test without and with the Rust extension counts as two functions, so that both always run.
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        function = item.nodeid.partition("[")[0] + parameters.get("with_and_without_native", "")
         position = counts[function]
         counts[function] += 1
         # The offset spreads the second cases of different functions over all shards.

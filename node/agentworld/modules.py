@@ -15,7 +15,7 @@ from agentworld_client.util.input_files import read_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
 from agentworld_core.world.modules.genesis_modules import check_module
-from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
+from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
 
 
 def read_scripts(paths: Iterable[Path]) -> dict[Path, bytes]:
@@ -34,7 +34,10 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
         sibling_mtimes = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
         with alone:
             return _build_cached(path, source or read_file(path, field="modules"), sibling_mtimes, native=native)
-    code, manifest = read_compiled(path, field="modules")
+    try:
+        code, manifest = read_compiled(path, field="modules")
+    except InvalidModule as error:  # embedding a description has found the code to be malformed
+        raise InvalidField(f"is not a valid module: {error}", field=str(path)) from error
     module = genesis_module(manifest, code)
     check_module(module, str(path))
     return module

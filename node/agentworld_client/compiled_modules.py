@@ -46,7 +46,13 @@ def read_compiled(
         own_manifest = file.with_suffix(".json").name
         message = f"there is no {own_manifest} or {MANIFEST} next to {file}"
         raise InvalidField(message, field=manifest_field or field, remedy=f"write the manifest to {own_manifest}")
-    manifest = manifest_for(code, read_object(manifest_file, manifest_field or str(manifest_file)))
+    declared = read_object(manifest_file, manifest_field or str(manifest_file))
+    try:
+        manifest = manifest_for(code, declared)
+    except InvalidField as error:
+        if manifest_field is None:
+            error.field = f"{file}.{str(error.field).removeprefix('manifest.')}"
+        raise
     if (description_file := file.with_suffix(SUFFIX)).exists():
         return embed_description(code, manifest, read_file(description_file, field=field), file=description_file.name)
     return code, manifest

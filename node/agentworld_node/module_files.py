@@ -15,7 +15,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX
-from agentworld_core.world.modules.manifest import ENTRIES
+from agentworld_core.world.modules.manifest import parse_manifest
 
 _IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
 
@@ -71,7 +71,7 @@ def read_module(
     # Uploaded code stays in the ledger forever, so we reject an invalid module here.
     from agentworld_sandbox import WasmSandbox
 
-    WasmSandbox.with_user_cache().check(code, (ENTRIES[str(full_manifest["kind"])],))
+    WasmSandbox.with_user_cache().check(code, parse_manifest(full_manifest).called_exports)
     return ModuleFile(code, full_manifest)
 
 

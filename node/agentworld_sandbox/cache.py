@@ -30,7 +30,7 @@ _ABANDONED_SECONDS = 600
 
 
 def user_cache_folder() -> Path | None:
-    """Return the cache directory that all of this user's processes share, or None if the user has none.
+    """Create and return the cache directory that all of this user's processes share, or None if the user has none.
 
     That is the case without a writable home directory. It is also the case if another user owns the place, as under
     ``sudo`` with the caller's HOME. That user could replace our directory, and could not use it afterwards.
@@ -39,9 +39,15 @@ def user_cache_folder() -> Path | None:
     if not os.path.isabs(base):
         return None
     folder = Path(base, "agentworld", "native-modules")
-    existing = next(path for path in folder.parents if os.path.exists(path))  # Path.exists may raise
-    is_usable = existing.stat().st_uid in (os.geteuid(), 0) and os.access(existing, os.W_OK | os.X_OK)
-    return folder if is_usable else None
+    try:
+        closest = next(path for path in folder.parents if path.exists())
+        if closest.stat().st_uid not in (os.geteuid(), 0):
+            return None
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        _log.debug("the user has no cache of compiled modules: %s", error)
+        return None
+    return folder
 
 
 class MachineCodeCache:
@@ -98,9 +104,11 @@ class MachineCodeCache:
         if len(content) > self._limit_bytes:
             return
         try:
+            if not self._directory.exists():  # the user has cleared the cache while this process was running
+                _secure_directory(self._directory)
             self._evict(len(content))
             self._write(self._path(artifact), content)
-        except OSError as error:
+        except (OSError, InvalidField) as error:
             _log.warning("failed to write compiled module %s to the cache: %s", artifact, error)
 
     def drop(self, artifact: str) -> None:

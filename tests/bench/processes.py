@@ -35,8 +35,10 @@ class LoadRun:
 
 
 def start(command: Sequence[str | Path], log_file: Path) -> subprocess.Popen[bytes]:
+    """Start a process with an empty cache of its own. A node then compiles its modules, as it does in a new pod."""
+    environment = {**os.environ, "XDG_CACHE_HOME": str(log_file.absolute().with_suffix(".cache"))}
     with log_file.open("wb") as log:
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
 def stop_all(processes: Sequence[subprocess.Popen[bytes]], *, seconds: float = 10.0) -> None:

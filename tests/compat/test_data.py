@@ -49,7 +49,7 @@ def test_released_data_directory_passes_the_check_and_is_not_modified(stopped: P
 async def test_released_data_replays_to_the_same_state_root(release: Path, stopped: Path, kind: str) -> None:
     folder = stopped if kind == "world" else stopped / "nodes" / "relic-0"
     source = ArchiveSource(release / "export.tar") if kind == "archive" else DataDirSource(folder)
-    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
+    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
     report = await verifier.verify(source)
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     if isinstance(source, ArchiveSource):
@@ -59,7 +59,7 @@ async def test_released_data_replays_to_the_same_state_root(release: Path, stopp
 
 async def test_release_1_world_keeps_module_state_written_by_denied_actions() -> None:
     source = ArchiveSource(RELEASE / "denied.tar")
-    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
+    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
     assert (await verifier.verify(source)).state_root == DENIED_ROOT
     assert ModuleStateRecord.read(verifier.chain.tree, "notes") == ModuleStateRecord(b"\1")
     source.close()
@@ -83,7 +83,7 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
             archive = tmp_path / archive.stem
             archive.write_bytes(packed.read())
     source = ArchiveSource(archive)
-    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
+    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
     assert (await verifier.verify(source)).state_root == state_root
     source.close()
 
@@ -97,7 +97,7 @@ def test_node_config_has_no_fields_unknown_to_released_nodes(stopped: Path) -> N
 
 
 async def test_released_archive_can_be_imported(release: Path, tmp_path: Path) -> None:
-    report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox())
+    report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox.with_user_cache())
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     assert (await asyncio.to_thread(check, tmp_path / "data")).is_intact
 

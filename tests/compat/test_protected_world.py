@@ -50,7 +50,7 @@ async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: P
     extract(RELEASE_3 / "protected.tar.xz", tmp_path)
     source = DataDirSource(tmp_path / "world")
     genesis = await source.genesis()
-    report = await Verifier(genesis, replay=True, sandbox=WasmSandbox()).verify(source)
+    report = await Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache()).verify(source)
     source.close()
     assert genesis.parameters.rules == 4
     assert (report.height, report.state_root) == (RECORDED["head"]["height"], RECORDED["head"]["state_root"])

@@ -56,7 +56,7 @@ _parameters = Check(
 _entry = matching(
     r"[_a-zA-Z0-9][-._a-zA-Z0-9]*\.(py|wasm|wat)",
     "is not the file name of a module",
-    "use a key of the ConfigMap that ends in .py, .wasm or .wat, such as town.py",
+    "use a key of the ConfigMap that ends in .py or .wasm, such as town.py",
 )
 
 
@@ -100,7 +100,8 @@ class WorldModuleSpec:
         ),
     ] = ""
     source: ModuleSourceSpec  #: Files from which the module is built.
-    #: Values for the top-level constants of the Python source, such as TAX: 20.
+    #: Values for the top-level constants of the Python source, such as TAX: 20. The rules see the keys of a map in
+    #: sorted order.
     parameters: Annotated[Mapping[str, Any], _parameters] = dataclasses.field(default_factory=dict)
     #: Automatic activates a change as soon as its dry run has passed. Manual stops after the dry run, until the
     #: proposal is approved with `agentworld proposal approve` or this field is set to Automatic.

@@ -1,8 +1,8 @@
 """The command-line programs ``agentworld`` and ``kubectl agentworld``.
 
 This module has their entry points. ``app`` builds the root command, ``registry`` lists the commands, and ``commands``
-has one module for each. The plugin's commands are in ``kubectl_commands``. The other modules are shared helpers, which
-never import from ``commands``.
+has one module for each. The plugin is in ``kubectl``. The other modules, and the packages ``dev``, ``governance`` and
+``local``, are shared helpers, which never import from ``commands``.
 """
 
 import os

@@ -51,9 +51,9 @@ class LazySandbox:
 def _choose_cache_folder(data_dir: Path) -> Path:
     """Return the user's cache, so that the nodes and commands on a machine compile a module only once.
 
-    A node falls back to its data directory if the user has no cache, and in a pod, whose home is lost with the pod.
+    A node falls back to its data directory without a writable user cache, and in a pod, whose home does not last.
     """
     from agentworld_sandbox.cache import user_cache_folder
 
     shared = None if "KUBERNETES_SERVICE_HOST" in os.environ else user_cache_folder()
-    return shared or data_dir / "native-modules"
+    return shared if shared and os.access(shared, os.W_OK) else data_dir / "native-modules"

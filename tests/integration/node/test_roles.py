@@ -158,7 +158,9 @@ async def test_no_action_is_lost_with_dishonest_peers_killed_nodes_and_a_wiped_d
         await check_history(world, *ROLES)
         async with world["s0"].client() as client:
             blocks = await all_blocks(client)
-            report = await Verifier(await client.genesis(), replay=True, sandbox=WasmSandbox()).verify(client)
+            report = await Verifier(await client.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache()).verify(
+                client
+            )
         assert (report.height, report.state_root) == (head["height"], head["state_root"])
         places = {action.action_id: bundle.block.height for bundle in blocks for action in bundle.batch.actions}
         assert places.items() >= {receipt["action_id"]: receipt["height"] for receipt in told}.items()

@@ -125,7 +125,7 @@ async def test_exported_archive_replays_to_the_same_state(tmp_path):
     report = world.export(tmp_path / "run.tar")
     assert (report.height, report.state_root) == (world.height, world.state_root)
     with ArchiveSource(tmp_path / "run.tar") as archive:
-        verifier = Verifier(await archive.genesis(), replay=True, sandbox=WasmSandbox())
+        verifier = Verifier(await archive.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
         assert (await verifier.verify(archive)).state_root == world.state_root
 
 
@@ -174,7 +174,9 @@ async def test_a_fork_is_exported_and_replayed_like_any_world(tmp_path):
     future.agent("ada").act("counter.add", by=1)
     future.export(tmp_path / "other.tar")
     with ArchiveSource(tmp_path / "other.tar") as source:
-        report = await Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox()).verify(source)
+        report = await Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache()).verify(
+            source
+        )
     assert report.state_root == future.state_root
 
 

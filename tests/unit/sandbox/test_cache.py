@@ -12,6 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
+from agentworld_core.world.modules.sandbox import InvalidModule
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox import sandbox as sandbox_module
 from agentworld_sandbox.cache import MachineCodeCache
@@ -63,7 +64,16 @@ def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path: Path
     only_file(folder).unlink()
     folder.rmdir()
     assert run(sandbox, module(), b"x").output == b"x"
+    use(folder)  # the running sandbox has created the directory again
     assert len(compiled) == 3
+
+
+def test_a_cached_module_must_still_pass_the_structural_checks(tmp_path: Path) -> None:
+    engine, invalid = Engine(parallel_calls=1), b"not WebAssembly"
+    cache = MachineCodeCache(tmp_path / "cache", engine_id=engine.engine_id, limit_bytes=2**30)
+    cache.put(content_id(invalid), engine.compile(module())[1])
+    with pytest.raises(InvalidModule):
+        WasmSandbox(tmp_path / "cache").check(invalid, ("reduce",))
 
 
 def test_a_corrupt_cache_file_is_detected_and_replaced(tmp_path: Path, compiled: list[str]) -> None:

@@ -11,7 +11,7 @@ import pytest
 from agentworld.world import World
 from agentworld_client.description import described_by, module_refusal
 from agentworld_client.errors import ActionNotTaken
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.manifest import parse_manifest
@@ -40,6 +40,21 @@ async def test_the_python_api_and_the_cli_build_the_same_described_module():
         assert (await ada.act("purse.richest")).results == {"purse": []}
         with pytest.raises(ActionNotTaken, match="amount must be a whole number from 1 to 1000000, not 0"):
             await ada.act("purse.pay", to="bob", amount=0)
+
+
+@pytest.mark.parametrize("read", [read_module, World], ids=["command", "in-process"])
+def test_commands_and_in_process_worlds_refuse_the_same_modules(tmp_path, read):
+    def refusal(code=CODE, **changes):
+        (tmp_path / "purse.wasm").write_bytes(code)
+        (tmp_path / "purse.json").write_text(json.dumps(MANIFEST | changes))
+        with pytest.raises(InvalidField if read is World else AgentWorldError) as caught:
+            read(tmp_path / "purse.wasm")
+        return str(caught.value)
+
+    assert "reduce_batch" in refusal(exports=["reduce", "reduce_batch"])
+    assert ("purse.wasm.wasm_hash" if read is World else "manifest.wasm_hash") in refusal(wasm_hash="0" * 64)
+    (tmp_path / "purse.description.json").write_text("{}")
+    assert "WebAssembly" in refusal(b"not a module", wasm_hash=content_id(b"not a module"))
 
 
 def test_a_description_can_declare_private_tables_and_a_view():

@@ -110,7 +110,6 @@ def edit_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[C
         copies[path] = tmp_path / path.relative_to(NODE)
         copies[path].parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, copies[path])
-    scripts.load_interpreter()  # loaded once, from the real directory
     monkeypatch.setattr(scripts, "_PACKAGE_DIR", tmp_path / "agentworld_sandbox")
     monkeypatch.setattr(scripts.resources, "files", lambda package: tmp_path / package.replace(".", "/"))
 

@@ -11,8 +11,9 @@ import pytest
 import wasmtime
 
 from agentworld_core.hashing import content_id
-from agentworld_sandbox import interpreter
+from agentworld_sandbox import WasmSandbox, interpreter
 from agentworld_sandbox.cache import user_cache_folder
+from tests.unit.sandbox.wat import module
 
 RULES = "from agentworld import on\n\n@on('lake.fish')\ndef catch(state, action, fish: int):\n    return fish\n"
 # Each step takes another path to a sandbox. The program prints one line for each compilation.
@@ -60,8 +61,8 @@ def test_machine_code_that_the_engine_refuses_is_replaced_by_a_compiled_interpre
     artifact = content_id(Path(interpreter.__file__).with_name("python.wasm").read_bytes())
     cache = interpreter._open_cache()
     cache.put(artifact, b"for another CPU")
-    engine, module, _ = interpreter.load_interpreter.__wrapped__()
-    assert "boot" in [export.name for export in module.exports]
+    engine, compiled, _ = interpreter.load_interpreter.__wrapped__()
+    assert "boot" in [export.name for export in compiled.exports]
     assert wasmtime.Module.deserialize(engine, cache.get(artifact)).exports
 
 
@@ -71,16 +72,18 @@ def test_the_cache_is_below_the_home_directory_by_default(tmp_path: Path, monkey
     assert user_cache_folder() == tmp_path / ".cache/agentworld/native-modules"
 
 
-def test_a_read_only_home_has_no_cache(cache_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "access", lambda *_: False)  # a mode would not stop root
-    assert user_cache_folder() is None
+def test_a_cache_directory_that_cannot_be_created_is_skipped_without_a_warning(
+    cache_home: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cache_home.symlink_to("/nonexistent/scratch-disk")
+    WasmSandbox.with_user_cache().check(module(), ("reduce",))
+    assert (user_cache_folder(), caplog.text) == (None, "")
 
 
 def test_a_cache_directory_of_another_user_is_not_used(cache_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cache_home.mkdir()
-    assert user_cache_folder() is not None
     if os.geteuid() == 0:
         os.chown(cache_home, 65534, -1)
     else:
         monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert user_cache_folder() is None
+    assert (user_cache_folder(), list(cache_home.iterdir())) == (None, [])

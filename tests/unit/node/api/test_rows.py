@@ -53,7 +53,7 @@ async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
     modules = [genesis_module(manifest, code)]
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE, modules=modules)
     async with memory_world(material, start=False) as world:
-        world.sandbox_of = lambda _name: WasmSandbox()
+        world.sandbox_of = lambda _name: WasmSandbox.with_user_cache()
         (node,) = await world.start("v0")
         async with node.client() as client:
             ada = agent("ada")

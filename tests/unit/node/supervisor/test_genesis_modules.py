@@ -54,7 +54,7 @@ def read(folder: Path, *documents: dict[str, Any]) -> ManifestSet:
 
 def found(reading: ManifestSet, folder: Path) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
     resource = reading.manifests[0].resource
-    return find_modules(resource.spec.genesis, reading.config_maps, folder, sandbox=WasmSandbox())  # type: ignore[union-attr]
+    return find_modules(resource.spec.genesis, reading.config_maps, folder, sandbox=WasmSandbox.with_user_cache())  # type: ignore[union-attr]
 
 
 def place(folder: Path) -> None:
