@@ -80,7 +80,7 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
 	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=auto" compat "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
-	  cluster-build integration --beside newest-python chart cluster e2e
+	  cluster-build integration-worlds --beside newest-python chart cluster e2e integration-parts
 
 .PHONY: long
 long: SEEDS = 100
@@ -163,6 +163,17 @@ mutations: setup ## Inject each known bug into the core and into whole nodes, an
 .PHONY: integration
 integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
+
+# `make test-all` runs `make integration` in two halves, so that both cores have work until the end.
+WORLD_TESTS := $(sort $(wildcard tests/integration/test_*.py))
+
+.PHONY: integration-worlds
+integration-worlds: setup
+	@$(PYTEST) $(WORLD_TESTS) $(CHOICE) $(ARGS)
+
+.PHONY: integration-parts
+integration-parts: setup kubernetes-tools old-sqlite
+	@$(PYTEST) tests/integration $(addprefix --ignore=,$(WORLD_TESTS)) $(CHOICE) $(ARGS)
 
 .PHONY: newest-python
 newest-python: setup ## Install the project on the newest Python and run a world
