@@ -15,13 +15,13 @@ from pathlib import Path
 
 from tests.times import Cost, read_costs
 
-TOTAL_SECONDS = 260.0
+TOTAL_SECONDS = 340.0
 """With collection and waiting, this much CPU time takes under four minutes on two cores."""
 SLOW_SECONDS = 0.5
 """The meaning of the marker ``slow``. Tests above it are listed."""
 FAILING_SECONDS = 3.0
 """A test above it fails the check. The margin allows for imports and compilations that the first test pays for."""
-REFERENCE_SECONDS = 0.030
+REFERENCE_SECONDS = 0.066
 """The CPU time of ``_run_workload`` on the machine for which the limits are stated."""
 
 

@@ -46,7 +46,7 @@ def read_compiled(
         own_manifest = file.with_suffix(".json").name
         message = f"there is no {own_manifest} or {MANIFEST} next to {file}"
         raise InvalidField(message, field=manifest_field or field, remedy=f"write the manifest to {own_manifest}")
-    declared = read_object(manifest_file, manifest_field or str(manifest_file))
+    declared = read_object(manifest_file, manifest_field or manifest_file.name)
     try:
         manifest = manifest_for(code, declared)
     except InvalidField as error:

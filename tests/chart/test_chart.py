@@ -120,6 +120,7 @@ def test_replicated_operator_is_spread_and_has_a_disruption_budget_unlike_a_sing
     assert not budget["selector"]["matchLabels"].items() <= only(objects, "Pod")["metadata"]["labels"].items()
 
 
+@pytest.mark.slow
 def test_operator_is_evicted_quickly_from_a_failed_node_by_default(render: Render) -> None:
     def stays(*settings: str) -> dict[str, int | None]:
         found = only(render("", *settings), "Deployment")["spec"]["template"]["spec"]["tolerations"]
@@ -132,6 +133,7 @@ def test_operator_is_evicted_quickly_from_a_failed_node_by_default(render: Rende
     assert stays(f"{own}.operator=Exists") == {"": None}
 
 
+@pytest.mark.slow
 def test_pods_opt_out_of_service_meshes_by_default(render: Render) -> None:
     def made(*settings: str) -> list[dict[str, Any]]:
         objects = render("", *settings)

@@ -65,6 +65,7 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
     source.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("archive", "state_root"),
     [

@@ -30,6 +30,7 @@ async def test_released_client_program_still_works(relic: ReleasedWorld) -> None
     await client.main(relic.gateway, relic.folder / "ada.pem")
 
 
+@pytest.mark.quick
 def test_every_released_name_exists_and_is_backward_compatible() -> None:
     now = current()
     changed = {name: (form, now.get(name)) for name, form in recorded().items() if not is_kept(form, now.get(name))}

@@ -67,6 +67,7 @@ def test_released_examples_are_accepted(release: Path, example: str, tmp_path: P
     assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).manifests
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("kind", ["world", "validator", "membershipkey", "worldmodule"])
 def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Path, kind: str) -> None:
     now = yaml.safe_load((ROOT / "crds" / f"{kind}.yaml").read_text())

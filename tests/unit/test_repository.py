@@ -91,6 +91,7 @@ def sleeps(nodes: Iterable[ast.AST]) -> Iterator[int]:
             yield node.lineno
 
 
+@pytest.mark.quick
 def test_core_imports_only_allowlisted_pure_modules() -> None:
     impure = [
         f"{place(path, line)} imports {module}"

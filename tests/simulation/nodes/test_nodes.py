@@ -41,6 +41,7 @@ REACHED = (
 )
 
 
+@pytest.mark.quick
 def test_nodes_are_safe_under_faults_and_recover_afterwards(sim_seed: int) -> None:
     run = run_seed(sim_seed)
     if run.violation is not None:

@@ -183,6 +183,7 @@ def test_fork_changes_parameters_and_mode(world):
     assert signed.verify().state_root == signed.state_root
 
 
+@pytest.mark.slow
 async def test_connected_agents_and_handles_share_their_nonces(world):
     handle = world.agent("ada")
     async with world.connect(agent="ada") as ada:
@@ -270,6 +271,7 @@ def see(state, agent):
 """
 
 
+@pytest.mark.slow
 def test_verify_compares_the_final_views(tmp_path):
     (path := tmp_path / "glance.py").write_text(GLANCE)
     world = World(path, fast=True)
@@ -280,6 +282,7 @@ def test_verify_compares_the_final_views(tmp_path):
         world.verify()
 
 
+@pytest.mark.slow
 def test_verify_explains_that_a_view_needs_too_much_fuel(tmp_path):
     (path := tmp_path / "glance.py").write_text(GLANCE)
     world = World(path, fast=True, fuel_limit=2_000_000_000, WORK=200_000)
@@ -299,6 +302,7 @@ def count_objects(world):
     return len(seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("record", [False, True])
 def test_memory_grows_only_if_the_run_is_recorded(shop, record, monkeypatch):
     monkeypatch.setattr("agentworld.fast.draft._MIN_CACHED_ROWS", 0)

@@ -202,7 +202,7 @@ def play(rng, fast, kernel, steps):
 
 
 @pytest.mark.filterwarnings("ignore:no module handles the action")  # the kernel must refuse these in both modes
-@pytest.mark.parametrize("seed", seeds("FAST_SEEDS", 40, few=1, some=3))
+@pytest.mark.parametrize("seed", seeds("FAST_SEEDS", 40, few=0, some=3))
 def test_random_scripts_and_actions_give_the_same_results_as_in_the_kernel(tmp_path, seed):
     rng = random.Random(seed)
     paths = [tmp_path / f"{module}.py" for module in MODULES]

@@ -65,6 +65,7 @@ def test_collector_example_prints_the_documented_tables(capsys):
     assert printed == documented_output("Collect tables at each step").splitlines()
 
 
+@pytest.mark.slow
 def test_agents_example_prints_the_documented_output(capsys):
     run(example("Test agent programs"))
     assert capsys.readouterr().out == documented_output("Test agent programs")

@@ -88,6 +88,7 @@ def test_call_reports_the_agents_that_a_rule_removes(town):
     assert answer.removed == {"adam": "starved", "bob": "starved"}
 
 
+@pytest.mark.slow
 def test_departed_agent_can_rejoin_a_fork_with_the_forks_key(town, tmp_path):
     world = World(town)
     world.agent("ada").act("agent.leave")

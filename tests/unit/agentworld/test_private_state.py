@@ -193,6 +193,7 @@ def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(templa
         template.fork("game", strict=True).agent("ada").act("vault.tell", to=recipients)
 
 
+@pytest.mark.slow
 def test_a_private_table_with_an_empty_name_is_private(tmp_path):
     world = World(save(tmp_path, "vault", VAULT.replace('rows("hands"', 'rows(""')))
     _, bob = world.agents(["ada", "bob"])
@@ -201,6 +202,7 @@ def test_a_private_table_with_an_empty_name_is_private(tmp_path):
     assert "king" not in everything_for(world, "ada")
 
 
+@pytest.mark.slow
 def test_a_view_hides_the_state_even_if_the_description_is_unreadable(tmp_path):
     too_deep = f'@on("vault.nest")\ndef nest(state, action, items: {"list[" * 13}int{"]" * 13}):\n    pass\n'
     world = World(save(tmp_path, "vault", VAULT + too_deep))

@@ -32,6 +32,7 @@ def world(template):
     return template.fork("run")
 
 
+@pytest.mark.slow
 def test_a_payload_may_hold_numpy_values_but_still_no_floats(world):
     value = {np.str_("who"): np.str_("bob"), "doses": np.arange(2), "nested": (np.int64(3), np.True_)}
     receipt = world.agent("ada").act("clinic.dose", value=value)

@@ -77,6 +77,7 @@ def test_initial_module_state_is_readable_before_the_first_call(rules, tmp_path)
     assert World().fork("later", [later]).module_state("lake")["stock"] == 50
 
 
+@pytest.mark.quick
 def test_host_interpreter_and_sandbox_reach_the_same_state(rules, tmp_path):
     native = a_day_at_the_lake(rules, native=True)
     assert native.state_root == a_day_at_the_lake(rules).state_root

@@ -126,6 +126,7 @@ def test_buyer_gets_the_cheapest_offer(town):
         eve.act("town.buy", goods="bread", most=100)
 
 
+@pytest.mark.slow
 def test_documented_feast_rule_and_its_test_work(town):
     names = {}
     exec(TEST, names)

@@ -137,7 +137,7 @@ def test_unreadable_module_is_named_in_the_error(tmp_path):
     with pytest.raises(InvalidField, match=r"alone\.json or manifest\.json"):
         World([alone])
     alone.with_suffix(".json").write_text("[]")
-    with pytest.raises(InvalidField, match=r"alone\.json: must be a map"):
+    with pytest.raises(InvalidField, match=r"alone\.json: must be a JSON object"):
         World([alone])
 
 

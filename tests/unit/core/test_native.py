@@ -85,6 +85,7 @@ def _unsigned(action: ActionEnvelope) -> bytes:
     return encode(dataclasses.replace(action, action_id="", signature=b""))
 
 
+@pytest.mark.slow
 def test_mutated_values_encode_or_fail_the_same_with_and_without_the_extension() -> None:
     rng = random.Random(7)
     samples = [value for _, value in world_samples(SmallWorld())]

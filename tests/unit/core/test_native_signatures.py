@@ -38,6 +38,7 @@ def check_verdict(key, signature, data):
     return expected
 
 
+@pytest.mark.slow
 def test_known_edge_cases_get_the_expected_verdict():
     cases = [signature[:3] for signature in SIGNATURES.values()]
     cases += [case for seed in range(3) for case in mixed_signatures(seed)]

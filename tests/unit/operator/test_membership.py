@@ -443,6 +443,7 @@ async def test_pod_with_an_unknown_identity_is_ignored_and_restarted() -> None:
     assert len(harness.nodes.chain) == 1
 
 
+@pytest.mark.slow
 async def test_unsigned_status_is_ignored_from_a_pod_that_has_signed_before() -> None:
     harness = await running(4)
     await harness.once()
@@ -650,6 +651,7 @@ async def test_user_provided_key_is_reported_while_missing_and_then_used() -> No
 # Revocation
 
 
+@pytest.mark.slow
 async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]

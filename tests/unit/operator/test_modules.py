@@ -344,6 +344,7 @@ async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_delet
     assert (len(cluster.harness.events("DeactivationPending")), cluster.objects()) == (1, [RECORD])
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_map(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

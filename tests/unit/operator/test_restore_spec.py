@@ -196,6 +196,7 @@ PRIVATE = generate()
 MISSING = {"moduleId": "counter", "version": "1.0.0", "artifact": {"blob": "ab" * 32}}
 
 
+@pytest.mark.slow
 async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets: Buckets) -> None:
     before = await running(3, backup=BACKUP)
     put_secret(before, "extra-net", {"identity.pem": PRIVATE.pem().decode()})

@@ -251,6 +251,7 @@ async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot:
     assert text == text_snapshot
 
 
+@pytest.mark.slow
 async def test_requested_restart_replaces_each_pod_once() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", metadata={"annotations": {RESTARTED_AT: "2026-12-21"}})
@@ -566,6 +567,7 @@ async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() 
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validator() -> None:
     harness = await running(4, gateway={"replicas": 0})
     harness.apply("World", "aurora", mempool={"maxActions": 5000})

@@ -112,6 +112,7 @@ def test_a_successful_call_is_not_repeated_in_python(sandbox: WasmSandbox) -> No
     assert result.fuel_used > READ_FUEL * 7 // 5
 
 
+@pytest.mark.slow
 def test_random_host_calls_have_the_same_outcome_in_rust_and_python(sandbox: WasmSandbox) -> None:
     choose = random.Random(5)
     kinds = set()

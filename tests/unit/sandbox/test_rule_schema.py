@@ -124,6 +124,7 @@ def test_a_rule_gets_its_fields_as_arguments_and_an_invalid_payload_is_refused(f
             ada.act("lake.fish", **payload)
 
 
+@pytest.mark.slow
 async def test_the_client_refuses_an_invalid_payload_before_submitting_it(file, tmp_path):
     world = World([file])
     async with world.connect(agent="ada") as ada:

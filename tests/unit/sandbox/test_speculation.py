@@ -117,6 +117,7 @@ KINDS = ["town.join", "town.give", "town.meet", "town.leave", "town.owes", "bank
 KINDS += ["town.expel", "agent.leave", "agent.register"]
 
 
+@pytest.mark.slow
 @needs_native
 @pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")  # some actions fail on purpose
 def test_speculation_does_not_change_the_results_of_modules_that_read_each_other(tmp_path, monkeypatch):
@@ -198,6 +199,7 @@ def queue_world(tmp_path):
     return World([script])
 
 
+@pytest.mark.slow
 @needs_native
 def test_speculative_scans_see_the_rows_that_earlier_calls_have_changed(queue_world, monkeypatch):
     ada = queue_world.agent("ada")

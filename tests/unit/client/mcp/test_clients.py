@@ -136,6 +136,7 @@ async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_p
     assert [line["error"] for line in lines if "tool" in line] == [True, True, True]
 
 
+@pytest.mark.slow
 async def test_transcript_can_be_checked_against_an_archive(tmp_path):
     world, path = World([TOWN]), tmp_path / "ada.jsonl"
     async with playing(world, record=tmp_path) as call:

@@ -168,6 +168,7 @@ def _template_of(text: ast.expr) -> str:
     return str(text.value) if isinstance(text, ast.Constant) else ""
 
 
+@pytest.mark.quick
 def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
     recorded, current = set(json.loads(RECORDED.read_text(encoding="utf-8"))), _frozen_texts(_read_sources(NODE))
     current |= _texts_of_library_in_c()

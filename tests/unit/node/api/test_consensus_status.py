@@ -145,6 +145,7 @@ async def test_unknown_local_node_is_refused(tmp_path: Path, monkeypatch: pytest
     assert result.exit_code == FAILED
 
 
+@pytest.mark.slow
 async def test_unresponsive_node_is_reported_after_a_timeout(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -104,6 +104,7 @@ await readKey("no key");
     assert thrown_message(printed) == text_snapshot
 
 
+@pytest.mark.slow
 async def test_a_refused_action_has_a_code(node: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ ActionNotTaken, Agent, makeKey }} from "agent-world";
@@ -179,6 +180,7 @@ for await (const {{ events }} of follow({{ gateway: "{gateway}", from: 1 }})) {{
     assert printed == (0, f'{read} {read} {{"gold":1152921504606846977,"silver":7}}\n')
 
 
+@pytest.mark.slow
 async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Path) -> None:
     asked: list[str] = []
 

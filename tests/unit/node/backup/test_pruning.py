@@ -174,6 +174,7 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_a_gateway_may_prune_blocks_split_between_a_storage_node_and_the_bucket(
     pruned: PruningWorld,
 ) -> None:
@@ -218,6 +219,7 @@ async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: Pruni
     await unpruned.assert_serves_history(unpruned.validator)
 
 
+@pytest.mark.slow
 async def test_nothing_is_pruned_if_the_bucket_drops_writes(
     unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -304,6 +306,7 @@ async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
     await pruned.pruned_through(12)
 
 
+@pytest.mark.slow
 async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: PruningWorld) -> None:
     name = page_name(pruned.validator.node.ledger.genesis_hash, 5)
     page = pruned.objects()[name]
@@ -312,6 +315,7 @@ async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: Pruni
     assert pruned.objects()[name] == page
 
 
+@pytest.mark.slow
 async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     reading, release = list[str](), asyncio.Event()
 
@@ -374,6 +378,7 @@ async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unprune
     await unpruned.world.height(19)
 
 
+@pytest.mark.slow
 async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWorld) -> None:
     pruned.configure(prune=False)
     ledger = pruned.validator.node.ledger
@@ -382,6 +387,7 @@ async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWo
     assert not ledger.unreadable(range(1, 11))
 
 
+@pytest.mark.slow
 async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: PruningWorld) -> None:
     await pruned.validator.stop()
     material = pruned.world.material

@@ -224,6 +224,7 @@ async def test_a_node_uploads_its_last_blocks_at_shutdown(
     assert store_knows(store, last)
 
 
+@pytest.mark.slow
 async def test_an_unresponsive_bucket_does_not_block_shutdown(
     alone: MemoryWorld,
     store: MemoryStore,
@@ -242,6 +243,7 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
     assert [message for message in caplog.messages if message.startswith("the bucket lacks ")] == text_snapshot
 
 
+@pytest.mark.slow
 async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     alone: MemoryWorld,
     store: MemoryStore,

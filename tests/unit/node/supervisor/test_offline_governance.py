@@ -131,6 +131,7 @@ async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path:
     assert home.unsigned() == {"a.cbor": b"signed", "b.cbor": b"signed"}
 
 
+@pytest.mark.slow
 async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -182,6 +182,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
     assert encode_value(value)
@@ -211,6 +212,7 @@ def test_bootstrap_is_refused_if_no_party_has_an_address(text_snapshot: Snapshot
     assert error_of("bootstrap", "shared", card("ada")["card"], card("bo")["card"]) == text_snapshot
 
 
+@pytest.mark.slow
 def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
