@@ -53,6 +53,7 @@ def test_containers_are_restricted(render: Render) -> None:
         assert all("hostPort" not in port for port in container.get("ports", [])), where
 
 
+@pytest.mark.slow
 def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
     objects = render(serves="security.openshift.io/v1")
     for where, spec in pods(objects).items():
@@ -209,10 +210,12 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
     assert written == {"get", "list", "watch"}
 
 
+@pytest.mark.slow
 def test_permissions_for_routes_can_be_withheld(render: Render) -> None:
     rules = only(render("", "rbac.routes=false"), "ClusterRole", NAME)["rules"]
     assert not {"ingresses", "httproutes"} & {resource for rule in rules for resource in rule["resources"]}
 
 
+@pytest.mark.slow
 def test_rbac_objects_can_be_disabled(render: Render) -> None:
     assert of_kind(render("", "rbac.create=false"), *ROLES, "RoleBinding", "ClusterRoleBinding") == []

@@ -59,6 +59,7 @@ def test_service_monitor_selects_the_operator(render: Render) -> None:
     assert monitor["spec"]["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
 
 
+@pytest.mark.slow
 def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> None:
     def places(*settings: str) -> object:
         return only(render("metrics", *settings), "PodMonitor")["spec"]["namespaceSelector"]
@@ -97,6 +98,7 @@ def is_dropped(pod: dict[str, Any], relabelings: list[dict[str, Any]]) -> bool:
     )
 
 
+@pytest.mark.slow
 def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) -> None:
     def notes(*settings: str) -> str:
         options = [word for setting in settings for word in ("--set", setting)]

@@ -195,6 +195,7 @@ async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     assert harness.now_ms - began_ms > FIVE_MINUTES_MS
 
 
+@pytest.mark.slow
 async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,6 +92,7 @@ def test_run_can_yield_several_rows():
     assert rows == [{"seed": 0, "most": 1, "n": 0}, {"seed": 0, "most": 2, "n": 0}, {"seed": 0, "most": 2, "n": 1}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["notebook", "script"])
 def test_error_explains_the_fix_when_worker_processes_cannot_import_the_model(tmp_path, place, text_snapshot):
     program = """

@@ -96,6 +96,7 @@ def test_replay_with_parameters_does_not_need_the_script_file(shop):
     assert (result.exit_code, world.state_root in result.stdout) == (0, True)
 
 
+@pytest.mark.slow
 def test_parameter_is_set_in_every_script_that_defines_it(shop):
     other = shop.with_name("inn.py")
     other.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")

@@ -124,6 +124,7 @@ def open_template(tmp_path_factory):
     return World(save(tmp_path_factory.mktemp("rules"), "open", OPEN))
 
 
+@pytest.mark.slow
 def test_an_agent_sees_its_own_secrets_and_the_public_tables(vault):
     vault.agent("dealer").act("vault.deal", player="ada", card="ace")
     vault.agent("dealer").act("vault.deal", player="bob", card="king")

@@ -68,6 +68,7 @@ def test_python_rules_handle_actions_and_beats(rules):
     assert [row["fish"] for row in world.table("lake.caught")] == [10, 1, 2]
 
 
+@pytest.mark.slow
 def test_initial_module_state_is_readable_before_the_first_call(rules, tmp_path):
     world = World([rules])
     assert world.module_state("lake") == {"stock": 1_000, "caught": {}}

@@ -83,6 +83,7 @@ def test_added_rules_are_inherited_by_forks(archive, tmp_path):
     assert [one.agent("ada").act("inn.stay").results["inn"] for one in futures] == [2, 2, 20]
 
 
+@pytest.mark.slow
 def test_fork_replays_and_can_be_compared_with_its_source(archive, tmp_path):
     future = World.from_source(archive, height=3).fork("other")
     added(future, 10, "bob")
@@ -107,6 +108,7 @@ def test_compare_does_not_present_a_rekeyed_root_as_the_sources_root(archive, tm
     assert f"height 4, {ROOT_LABEL}" not in said
 
 
+@pytest.mark.slow
 def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(
     archive, tmp_path, monkeypatch, text_snapshot
 ):

@@ -256,6 +256,7 @@ async def test_connect_accepts_several_agents() -> None:
         assert [entry["value"]["body"] for entry in await bob.client.state_entries("mail/bob/")] == ["hello"]
 
 
+@pytest.mark.slow
 def test_unknown_table_or_module_raises_instead_of_returning_no_rows(tmp_path):
     rules = "from agentworld import on, rows\n@on('a.b')\ndef rule(state, action):\n    rows('boats')['x'] = 1\n"
     (tmp_path / "lake.py").write_text(rules)

@@ -358,6 +358,7 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
         assert (says.count(draft.title), other.file_name in says) == (1, False)
 
 
+@pytest.mark.slow
 async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(
     world: SharedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -373,6 +374,7 @@ async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(
     assert world["bo"].waiting() == [draft]
 
 
+@pytest.mark.slow
 async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
     world: SharedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

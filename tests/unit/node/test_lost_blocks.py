@@ -107,6 +107,7 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
     await alone.height(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reached", [0, 1])
 async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path, reached: int) -> None:
     async with memory_world(Material(tmp_path)) as world:

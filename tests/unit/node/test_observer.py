@@ -84,6 +84,7 @@ class TestStandaloneObserver:
                 pytest.fail("it has begun")
         return failed.value
 
+    @pytest.mark.slow
     async def test_starts_from_a_peer_address_and_genesis_hash_and_reports_each_head(self, alone: MemoryWorld) -> None:
         (validator,) = await alone.start("v0")
         _, actions = registrations(3)

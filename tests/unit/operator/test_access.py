@@ -264,6 +264,7 @@ async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_k
     assert (condition(harness), len(accepting(harness, token))) == (APPLIED, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.real_time  # The object store uses its own threads.
 async def test_world_that_is_restored_from_a_bucket_starts_protected(monkeypatch: pytest.MonkeyPatch) -> None:
     before, harness, _, _ = await buckets.lost_world()

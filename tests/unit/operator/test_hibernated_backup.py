@@ -30,6 +30,7 @@ async def stopped(buckets: Buckets, *, saved: int) -> Harness:
     return harness
 
 
+@pytest.mark.slow
 async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == harness.world["head"]["height"] == 9

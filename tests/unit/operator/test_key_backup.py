@@ -29,6 +29,7 @@ def decrypted_backup(harness: Harness) -> KeyBackup:
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 
+@pytest.mark.slow
 async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     kept, before = decrypted_backup(harness), sealed(harness)

@@ -36,6 +36,7 @@ def lose_all(harness: Harness) -> None:
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
 
+@pytest.mark.slow
 async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_blocks()
     assert recorded_height(harness) > 0
@@ -55,6 +56,7 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapsho
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_start() -> None:
     harness = await with_blocks()
     await delete(harness)
@@ -70,6 +72,7 @@ async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_star
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
 
 
+@pytest.mark.slow
 async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected() -> None:
     harness = await with_blocks()
     harness.kube.forbidden = ["create Pod aurora-2"]

@@ -187,6 +187,7 @@ async def test_suspended_validator_stays_a_member() -> None:
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
+@pytest.mark.slow
 async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.apply("Validator", "hand", world="aurora", weight=1)
@@ -255,6 +256,7 @@ async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod
 # Rotation
 
 
+@pytest.mark.slow
 async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key() -> None:
     harness = await running(4)
     rotate(harness, "aurora-1", 2)
@@ -333,6 +335,7 @@ async def test_world_creation_completes_after_a_crash_at_any_write(before: bool,
         assert harness.members == ["aurora-0", "aurora-1"]
 
 
+@pytest.mark.slow
 async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported() -> None:
     harness = await running(4)
     good = harness.kube.read("Secret", "aurora-1-g1")["data"]
@@ -563,6 +566,7 @@ async def test_pod_starts_without_its_lost_key_and_loads_it_once_restored() -> N
     assert harness.status("Validator", "aurora-0")["phase"] == "Voting"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["its Secret is deleted", "etcd is set back"])
 async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how: str) -> None:
     harness = await running(2)
@@ -682,6 +686,7 @@ async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None
     assert harness.context.event_counts["KeyRevoked"] == harness.context.event_counts["KeyRotated"] == 1
 
 
+@pytest.mark.slow
 async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cause_no_write() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-reconcile", {"spec": {"holderIdentity": "aurora-0"}})
@@ -705,6 +710,7 @@ async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cau
     assert harness.world["reconcile"]["lastReconcileTime"] == "1970-01-01T00:02:30Z"
 
 
+@pytest.mark.slow
 async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     keys = ("aurora-0", "aurora-governance")
@@ -803,6 +809,7 @@ async def test_revocation_survives_restoring_an_older_cluster_backup() -> None:
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
+@pytest.mark.slow
 async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
     harness = await running(4)
     harness.kube.forbidden = ["apply ConfigMap aurora-membership"]
@@ -831,6 +838,7 @@ async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) ->
     assert harness.world.get("revocations", []) == []
 
 
+@pytest.mark.slow
 async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     other = (await running(4, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")

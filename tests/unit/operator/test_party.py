@@ -211,6 +211,7 @@ async def test_card_keys_survive_the_deletion_of_the_world() -> None:
 # A running party
 
 
+@pytest.mark.slow
 async def test_status_reports_all_parties_and_the_local_validators(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
@@ -232,6 +233,7 @@ async def test_status_reports_all_parties_and_the_local_validators(text_snapshot
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
+@pytest.mark.slow
 async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
     harness = await founder()
     harness.nodes.commit()
@@ -280,6 +282,7 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
     assert {row["present"] for row in harness.world["parties"]} == {0}
 
 
+@pytest.mark.slow
 async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
     harness = await founder()
     harness.apply("MembershipKey", "aurora-0", generation=2)
@@ -337,6 +340,7 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
     assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
 
 
+@pytest.mark.slow
 async def test_sequencer_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})

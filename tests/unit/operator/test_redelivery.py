@@ -161,6 +161,7 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(tex
     assert event == text_snapshot
 
 
+@pytest.mark.slow
 async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
     harness = await with_letters(5, suspend=True)
     harness.nodes.alerts = {"aurora-3": letters(2)}

@@ -36,6 +36,7 @@ async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
     return after, found
 
 
+@pytest.mark.slow
 async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     harness, found = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)
@@ -54,6 +55,7 @@ async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     assert kept.identities["aurora-1"].seed == found.kept.identities["aurora-1"].seed
 
 
+@pytest.mark.slow
 async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_one() -> None:
     harness, _ = await restored()
     old, new = STORE["objectStore"], {**STORE["objectStore"], "prefix": "since-411"}
@@ -65,6 +67,7 @@ async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_on
     assert (told["restored"], told["objectStore"]) == (restore, new)
 
 
+@pytest.mark.slow
 async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
     harness, found = await restored()
     past = RestoreSpec(from_=read_spec(ObjectStoreSpec, STORE["objectStore"]), height=411)

@@ -86,6 +86,7 @@ async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Bucke
     assert "restored" not in settings(harness)
 
 
+@pytest.mark.slow
 async def test_restore_source_and_height_stay_in_the_node_settings(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
@@ -251,6 +252,7 @@ def apply_rekey(harness: Harness) -> None:
     harness.nodes.height += 1
 
 
+@pytest.mark.slow
 async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))

@@ -66,6 +66,7 @@ def gateway(harness: Harness) -> str:
     return str(harness.kube.read("Pod", "aurora-gateway-0")["spec"]["containers"][0]["image"])
 
 
+@pytest.mark.slow
 async def test_rollout_replaces_validators_one_at_a_time_and_the_sequencer_last() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "aurora-1"}})
@@ -330,6 +331,7 @@ async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_no
     assert (watch.replaced, gateway(harness), harness.context.turns.taken) == ([], "node:2", [])
 
 
+@pytest.mark.slow
 async def test_spec_edit_does_not_wait_for_a_rollout_slot() -> None:
     harness = await running(4)
     upgrade(harness, "node:2")
@@ -434,6 +436,7 @@ def cordon(harness: Harness, *names: str) -> None:
         harness.nodes.lost_machines[uid] = timestamp(harness.now_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, text_snapshot: SnapshotAssertion) -> None:
     harness = await running(replicas)

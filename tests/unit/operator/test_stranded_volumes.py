@@ -47,6 +47,7 @@ async def test_validator_gets_a_new_volume_if_its_machine_does_not_return() -> N
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes_one(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -86,6 +87,7 @@ async def test_deleting_the_volume_of_the_only_validator_is_never_suggested(text
     assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacks", ["the newest blocks", "the oldest blocks"])
 async def test_deleting_a_volume_is_not_suggested_while_the_others_are_missing_blocks(lacks: str) -> None:
     """The others may have missed the last block, or may still be fetching old blocks after a restore."""

@@ -243,6 +243,7 @@ async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds()
     assert "left-behind" not in harness.kube.names("Secret")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refused", ["Validator", "MembershipKey", "annotation"])
 async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused: str) -> None:
     harness = await running(1)

@@ -79,6 +79,7 @@ def finish_resizes(harness: Harness) -> None:
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"capacity": {"storage": size}}})
 
 
+@pytest.mark.slow
 async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_snapshot: SnapshotAssertion) -> None:
     template = {"storage": {"size": "10Gi", "maxSize": "20Gi"}}
     harness = Harness()

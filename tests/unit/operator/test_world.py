@@ -292,6 +292,7 @@ async def test_hibernation_stops_pods_and_keeps_data() -> None:
     assert harness.world["phase"] == "Ready"
 
 
+@pytest.mark.slow
 async def test_paused_world_is_observed_but_not_changed() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", paused=True)

@@ -120,6 +120,7 @@ def test_divergence_is_reported_even_if_a_state_is_unavailable(
     assert explanation == text_snapshot
 
 
+@pytest.mark.slow
 def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_height(tmp_path: Path) -> None:
     runs = World(seed=1), World(seed=1)
     for steps, run in enumerate(runs, 1):

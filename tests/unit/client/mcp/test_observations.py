@@ -161,6 +161,7 @@ async def test_a_public_discussion_and_the_docstring_reach_the_model_whole(creat
         assert ABOUT in await call("read", table="rules")
 
 
+@pytest.mark.slow
 async def test_unread_events_are_counted_and_shown_once_in_order_however_many_there_are(create_world):
     world, count = create_world(), 2 * BUFFERED_EVENTS + 7
     async with playing(world) as call:
@@ -254,6 +255,7 @@ async def test_pruned_events_are_reported_and_later_ones_are_shown(create_world,
             assert '"kept"' in event
 
 
+@pytest.mark.slow
 async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_world):
     text = "word " * 400
     async with playing(create_world()) as call:
@@ -265,6 +267,7 @@ async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_wo
         assert (await call("commons_say", text=text, times=5)).count(text) == 6
 
 
+@pytest.mark.slow
 async def test_a_shortened_state_or_row_names_the_call_that_returns_all_of_it(create_world):
     world, notes = create_world(), {key: f"{key} wrote " * 300 for key in ("ada", "bob", "cy")}
     for key, text in notes.items():
@@ -286,6 +289,7 @@ async def test_a_shortened_state_or_row_names_the_call_that_returns_all_of_it(cr
         assert all(text in seen for text in notes.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "kind", "payload", "shown"),
     [

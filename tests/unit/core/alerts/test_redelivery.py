@@ -46,6 +46,7 @@ def test_empty_run_keeps_the_preferred_reason():
     assert choose_letters(POLICY, [], [], prefer_capacity_evicted=True) == ([], True)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 20), st.integers(1, 5), st.integers(0, 30), st.integers(0, 30))
 def test_every_dead_letter_is_selected_in_the_minimum_number_of_runs(count, streak, retry_limit, capacity):
     left, prefer, runs = [("R", n) for n in range(retry_limit)] + [("C", n) for n in range(capacity)], False, 0

@@ -137,6 +137,7 @@ def test_an_error_after_the_last_action_is_traced_to_its_cause(
     assert [failure.action for failure in proposer.assemble(jobs[5:]).failures] == [jobs[5]]
 
 
+@pytest.mark.slow
 def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer: Proposer) -> None:
     jobs, sizer = proposer.jobs(*[{"fuel": STEP_FUEL // 100}] * 120), BlockSizer()
     assemblies = []

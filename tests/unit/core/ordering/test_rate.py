@@ -39,6 +39,7 @@ def test_source_never_exceeds_burst_plus_rate_in_any_interval(limit, steps, room
                 assert 1000 * count <= 1000 * limit.burst + limit.per_second * (until - since)
 
 
+@pytest.mark.slow
 @given(RATES, STEPS, ROOM)
 def test_limiter_matches_a_reference_token_bucket_with_exact_fractions(limit, steps, room):
     limiter, now = RateLimiter(limit, max_sources=room), -5_000
@@ -79,6 +80,7 @@ def test_a_steady_rate_at_the_limit_is_never_refused(limit, count, start, spent)
         now += -(-count * 1000 // limit.per_second)
 
 
+@pytest.mark.slow
 @given(RATES, st.lists(st.tuples(st.integers(-(10**9), 3000), st.integers(1, 60)), max_size=40))
 def test_clock_that_stops_or_moves_backward_neither_adds_nor_removes_tokens(limit, steps):
     limiter, now, forward, sent = RateLimiter(limit), 0, 0, 0

@@ -135,6 +135,7 @@ def test_one_update_can_collapse_an_inner_node_and_add_keys_next_to_it():
     assert len(nodes_of(tree)) == 1
 
 
+@pytest.mark.slow
 @given(CONTENTS)
 def test_different_content_has_a_different_root(contents):
     tree = Tree.of(contents)

@@ -25,6 +25,7 @@ def large_tree(with_and_without_native):
     return Tree.of({b"agent/%04d" % number: b"value-%d" % number * 12 for number in range(800)})
 
 
+@pytest.mark.slow
 @given(CONTENTS, KEYS)
 def test_a_proof_yields_the_value_of_a_key_or_none_if_it_is_absent(contents, other):
     tree = Tree.of(contents)

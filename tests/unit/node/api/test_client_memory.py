@@ -173,6 +173,7 @@ async def test_a_response_larger_than_the_budget_is_sent(http: Http, monkeypatch
     assert len((await http.get("/v1/state?prefix=object/"))[1]["entries"]) == 50
 
 
+@pytest.mark.slow
 async def test_live_streams_share_one_copy_of_a_block(http: Http, node: RunningNode, clients: Clients) -> None:
     for query in ("", "?agent=ada"):
         for _ in range(CLIENTS // 2):

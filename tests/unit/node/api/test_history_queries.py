@@ -105,6 +105,7 @@ class TestPastStates:
         assert block is not None
         assert (status, body["state_root"]) == (200, block.state_root)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("blocks", [2, past_states.BLOCKS_PER_REQUEST])
     async def test_node_recreates_missing_state_files(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, blocks: int
@@ -134,6 +135,7 @@ class TestPastStates:
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
         assert list(node.node.past_states._cache) == [2, 3]
 
+    @pytest.mark.slow
     async def test_gateway_fetches_pruned_blocks_from_peers(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)

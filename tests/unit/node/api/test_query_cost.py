@@ -84,6 +84,7 @@ def test_cost_of_an_event_filter_does_not_grow_with_its_kinds() -> None:
     assert lines_for(200) < 2 * lines_for(1)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["*", "lake.*", "lake.c*", "lake", "lake.caught", "module.*", "l*"]), min_size=1))
 def test_event_filter_matches_the_same_kinds_as_is_one_of(kinds: list[str]) -> None:
     for name in ("lake", "lake.caught", "lake.grown", "shop.sold"):
@@ -124,6 +125,7 @@ SCHEMAS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(SCHEMAS, VALUES)
 def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str, Any], default: Any) -> None:
     payload: Any = {"properties": {"x": {**schema, "default": default}}}

@@ -133,6 +133,7 @@ console.log((await get("{node.url}/v1/state/object/diary")).value.data[0]);
     assert await run(tmp_path, program) == (0, "true\n39\n")
 
 
+@pytest.mark.slow
 async def test_action_with_unknown_outcome_is_resubmitted_and_committed_once(node: RunningNode, tmp_path: Path) -> None:
     async def hang_up(request: web.Request) -> web.Response:
         assert request.transport is not None
@@ -153,6 +154,7 @@ console.log((await ivy.submit(action)).height, (await ivy.submit(action)).height
         assert await run(tmp_path, program) == (0, "1 1\n")
 
 
+@pytest.mark.slow
 async def test_large_integers_are_exact_in_responses_and_events(tmp_path: Path) -> None:
     said = {"gold": 2**60 + 1, "silver": 7}
 
@@ -213,6 +215,7 @@ for await (const {{ height }} of follow({{ gateway: "{server.make_url("/")}", fr
     assert asked == ["from=5&kind=lake.*", "from=8&kind=lake.*"]
 
 
+@pytest.mark.slow
 async def test_retries_stop_when_the_same_error_repeats(tmp_path: Path) -> None:
     asked: list[str] = []
 

@@ -348,6 +348,7 @@ class TestReadCommands:
         assert nothing.stderr == text_snapshot
         assert invoke("events", "lake.caught", "-o", "excel").stdout == "\ufeffheight,time_ms,event\n"
 
+    @pytest.mark.slow
     def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
         said = ["=1+1", "+49 170", "-x", "@x", "\t=1", "\r=1", "\n=1", "＝1", "b", "a\r\nb", -5, ["=1"]]
         invoke("submit", *ada, "agent.register", '{"position": [-3, 0]}')

@@ -108,6 +108,7 @@ print(memory_mib(os.getpid(), "RssAnon") - before)
 """
 
 
+@pytest.mark.slow
 def test_tuned_malloc_returns_the_memory_of_large_objects_between_small_ones() -> None:
     assert float(python("-c", LARGE_AND_SMALL, cwd=ROOT).stdout) < 16
 

@@ -133,6 +133,7 @@ def test_a_missing_index_is_rebuilt_from_the_log(
         assert migrated_contents(folder).items() >= contents(world).items()
 
 
+@pytest.mark.slow
 def test_a_damaged_index_does_not_change_the_result(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     index = folder / "index.sqlite"

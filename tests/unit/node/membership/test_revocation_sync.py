@@ -90,6 +90,7 @@ async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quor
         await eventually(node.node.revocations_synced.is_set)
 
 
+@pytest.mark.slow
 async def test_nodes_that_all_stalled_together_compare_again_and_resume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +114,7 @@ async def test_nodes_that_all_stalled_together_compare_again_and_resume(
         await world.commit("v0", registrations(1, prefix="b")[1])
 
 
+@pytest.mark.slow
 async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,7 @@ def drain(writer: FrameWriter) -> list[bytes]:
     return out
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from(BODY_KINDS), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=6),
     st.integers(min_value=1, max_value=1_000),
@@ -70,6 +71,7 @@ def test_a_long_message_is_not_starved_by_short_ones() -> None:
     assert 0 in done
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=12),
     st.data(),

@@ -104,6 +104,7 @@ async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_
     assert [path.name for path in sorted((tmp_path / "nodes/aurora-0/keys").iterdir())] == ["active", "g2.pem"]
 
 
+@pytest.mark.slow
 async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -212,6 +213,7 @@ async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_
     assert machine.home.reached() == 10
 
 
+@pytest.mark.slow
 async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()

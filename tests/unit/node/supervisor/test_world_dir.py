@@ -183,6 +183,7 @@ def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
     assert [item.name for item in path.parent.iterdir()] == ["file"]
 
 
+@pytest.mark.slow
 def test_one_supervisor_holds_the_lock(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     first, second = SupervisorLock(tmp_path), SupervisorLock(tmp_path)
     assert not is_running(tmp_path)

@@ -215,6 +215,7 @@ class TestStoring:
         yield made
         made.close()
 
+    @pytest.mark.slow
     async def test_available_blobs_are_stored_even_if_others_are_not_found(self, it: Peers, ledger: Ledger) -> None:
         me = await it.add("me")
         await it.add("a", *CHUNKS[:40], LARGE)

@@ -53,6 +53,7 @@ async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid
     assert presence.members(exclude="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
 
 
+@pytest.mark.slow
 async def test_the_status_tracks_members_starting_before_the_first_block(tmp_path: Path) -> None:
     material = Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     async with memory_world(material, start=False) as world:

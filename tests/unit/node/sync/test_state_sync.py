@@ -240,6 +240,7 @@ async def grow(world: MemoryWorld, name: str, height: int) -> None:
         await world.commit(name, [someone.act("agent.move", {"to": [world.nodes[name].height, 0]})])
 
 
+@pytest.mark.slow
 async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_chain(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)

@@ -161,6 +161,7 @@ def _reference_glob_matches(pattern, text):
     return bool(text) and pattern[0] in ("?", text[0]) and _reference_glob_matches(pattern[1:], text[1:])
 
 
+@pytest.mark.slow
 @given(st.text("ab*?", max_size=6), st.text("ab", max_size=8))
 def test_globs_match_like_a_recursive_reference_implementation(pattern, text):
     assert glob_matches(pattern, text) == _reference_glob_matches(pattern, text)

@@ -50,7 +50,8 @@ def running(background: Background, material: Material, monkeypatch: pytest.Monk
     sandbox = FakeSandbox()
     sandbox.add(CODE, courier)
     world.sandbox_of = lambda _name: sandbox
-    monkeypatch.setattr("agentworld_sandbox.WasmSandbox", lambda: sandbox)  # `module publish` checks the code with it
+    # `module publish` checks the code with this sandbox.
+    monkeypatch.setattr("agentworld_sandbox.WasmSandbox.with_user_cache", lambda: sandbox)
 
     async def start() -> RunningNode:
         return (await world.start())[0]

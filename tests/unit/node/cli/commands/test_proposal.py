@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -17,6 +18,7 @@ from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.capacity import state_limit
+from agentworld_node import module_files
 from agentworld_node.cli import local_worlds
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import proposal
@@ -208,7 +210,7 @@ def test_module_list_reports_failed_calls(
 
 @pytest.mark.slow
 def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
-    node: Node, gov: tuple[str, str], tmp_path: Path
+    node: Node, gov: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     manifest = {
         **json.loads(MANIFEST.read_text()),
@@ -216,6 +218,8 @@ def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
         "required_caps": ["mail"],
     }
     (tmp_path / "wrong.json").write_text(json.dumps(manifest))
+    # Publish as version 0.2.0 does, which checks only the main export.
+    monkeypatch.setattr(module_files, "parse_manifest", lambda _manifest: Mock(called_exports=("reduce",)))
     done("module", "publish", COUNTER, "--manifest", tmp_path / "wrong.json", *gov)
     assert done("proposal", "show", 1)["changes"]["register"] == [manifest]
     result = invoke("proposal", "dry-run", 1, *gov)

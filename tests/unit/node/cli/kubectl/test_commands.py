@@ -134,6 +134,7 @@ async def test_status_combines_the_operator_status_and_a_node_status(
     assert document["local_world"]["conditions"] == harness.world["conditions"]
 
 
+@pytest.mark.slow
 async def test_status_shows_modules_and_works_without_their_crd(cluster: Cluster) -> None:
     status = module_status(Blocked("BuildFailed", "town.py:3", stalled=True), generation=1, previous={}, now_ms=0)
     common = {"kind": "WorldModule", "spec": {"world": "aurora"}, "status": status}
@@ -158,6 +159,7 @@ async def test_status_without_a_running_node_shows_the_operator_status(
     assert error == text_snapshot
 
 
+@pytest.mark.slow
 async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -205,6 +207,7 @@ def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
     cluster.says["refuses"] = {}
 
 
+@pytest.mark.slow
 def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster, text_snapshot: SnapshotAssertion) -> None:
     def moved(reason: str, message: str) -> dict[str, Any]:
         event = {"metadata": {"name": "new"}, "reason": reason, "message": message, "lastTimestamp": "2026-01-01"}
