@@ -75,12 +75,15 @@ times: ## List the most expensive test files, from the last run of each test tar
 
 .PHONY: test-all
 test-all: SEEDS = 8
+# One process more than cores, because the slow unit tests spend a fifth of their time waiting.
+test-all: UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 test-all: ## Lint, types and all tests except the long ones; needs root and Go, or Docker and kind
 	@$(CLUSTER) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
-	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=auto" compat "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
-	  cluster-build integration-worlds --beside newest-python chart cluster e2e integration-parts
+	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" "compat chart --jobs=2 --output-sync" \
+	  "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
+	  cluster-build process-tests --beside newest-python cluster e2e browser-tests
 
 .PHONY: long
 long: SEEDS = 100
@@ -164,16 +167,17 @@ mutations: setup ## Inject each known bug into the core and into whole nodes, an
 integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
-# `make test-all` runs `make integration` in two halves, so that both cores have work until the end.
-WORLD_TESTS := $(sort $(wildcard tests/integration/test_*.py))
+# `make test-all` runs `make integration` in two parts, so that both cores have work until the end. The part with browsers
+# must not run beside the tests of clusters: Chromium aborts its requests whenever a network interface changes.
+BROWSER_TESTS = $(sort $(shell grep -rl --include='test_*.py' tests.browser tests/integration))
 
-.PHONY: integration-worlds
-integration-worlds: setup
-	@$(PYTEST) $(WORLD_TESTS) $(CHOICE) $(ARGS)
+.PHONY: browser-tests
+browser-tests: setup
+	@$(PYTEST) $(BROWSER_TESTS) $(CHOICE) $(ARGS)
 
-.PHONY: integration-parts
-integration-parts: setup kubernetes-tools old-sqlite
-	@$(PYTEST) tests/integration $(addprefix --ignore=,$(WORLD_TESTS)) $(CHOICE) $(ARGS)
+.PHONY: process-tests
+process-tests: setup kubernetes-tools old-sqlite
+	@$(PYTEST) tests/integration $(addprefix --ignore=,$(BROWSER_TESTS)) $(CHOICE) $(ARGS)
 
 .PHONY: newest-python
 newest-python: setup ## Install the project on the newest Python and run a world

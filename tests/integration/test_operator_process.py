@@ -11,6 +11,7 @@ import pytest
 from aiohttp.test_utils import TestServer
 
 from agentworld_operator.leadership import LEASE
+from agentworld_operator.watches import WATCHED_CHILDREN
 from tests import waiting
 from tests.kube_server import KubeServer, NodeServer, network, operator
 from tests.unit.core.manifests.samples import manifest
@@ -21,7 +22,7 @@ PATIENCE = 90
 """Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
 eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 
-WATCHED = ("pods", "leases", "worlds", "validators", "membershipkeys", "worldmodules")
+WATCHED = ("World", "Validator", "MembershipKey", "WorldModule", *WATCHED_CHILDREN)
 
 
 @pytest.mark.parametrize("trouble", [401, 500])
