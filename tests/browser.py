@@ -141,6 +141,9 @@ class Chromium(Page):
         return [
             "--headless=new",
             "--no-sandbox",  # required as root and in containers
+            # GWP-ASan moves a random sample of allocations to the end of a page, so an empty font name can get an odd
+            # address. The system's fontconfig reads an odd pointer as an offset, and the browser crashes.
+            "--disable-features=GwpAsanMalloc,GwpAsanPartitionAlloc",
             "--window-size=1280,860",
             "--disable-gpu",
             "--disable-dev-shm-usage",
