@@ -797,7 +797,9 @@ function resolveCa(ca) {
  */
 function fetchWithCa(url, ca, { method, headers, body, signal }) {
   return new Promise((resolve, reject) => {
-    const options = { method, headers, signal, ca, rejectUnauthorized: true, timeout: SOCKET_IDLE_TIMEOUT_MS };
+    // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
+    const trust = { ca, rejectUnauthorized: true, allowPartialTrustChain: true };
+    const options = { method, headers, signal, ...trust, timeout: SOCKET_IDLE_TIMEOUT_MS };
     const outgoing = builtinModule("node:https", "ca").request(url, options);
     outgoing.on("error", reject).on("timeout", () => outgoing.destroy(new Error("the connection timed out")));
     outgoing.on("response", (incoming) => {
@@ -906,6 +908,7 @@ async function send(url, token, ca, options) {
 function describeConnectionFailure({ code, message }) {
   if (!CERTIFICATE_ERROR_CODES.test(code)) return new GatewayError("the gateway is not responding");
   let remedy = "set AGENTWORLD_CA_FILE or the option ca to the certificate of the CA that signed it";
+  if (code === "UNABLE_TO_GET_ISSUER_CERT") remedy = "add the root CA to AGENTWORLD_CA_FILE or the option ca";
   if (code === "ERR_TLS_CERT_ALTNAME_INVALID") remedy = "use a host name that the certificate lists";
   if (/EXPIRED|NOT_YET_VALID/.test(code)) remedy = "check this machine's clock, or have the certificate renewed";
   return new GatewayError(`the gateway's certificate is not trusted: ${message}; ${remedy}`, { retryable: false });

@@ -39,7 +39,7 @@ def ask(lake, action, month: int, tons: Annotated[int, range(101), "how many ton
 @on("fishery.say")
 def say(lake, action, text: Annotated[str, range(1, 501)]):
     """Say something to all fishers."""
-    emit("fishery.said", by=action.actor, text=text)
+    emit("fishery.said", agent=action.actor, says=text)
 
 
 @every_beat()

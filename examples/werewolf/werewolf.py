@@ -9,6 +9,8 @@ ends when everyone has chosen, or when its time is up. The role of an eliminated
 The village wins when all werewolves are eliminated. The werewolves win when they are at least half of the living.
 """
 
+# To host a game, run this command and let the players scan its QR code: agentworld dev werewolf.py --share
+
 from typing import Annotated
 
 from agentworld import choice, emit, every_beat, on, refuse, rows, shuffle, start, view
@@ -16,6 +18,7 @@ from agentworld import choice, emit, every_beat, on, refuse, rows, shuffle, star
 PLAYERS = 7
 WEREWOLVES = 2
 PHASE_BEATS = 120
+WARNING_BEATS = 20
 
 start({"phase": "joining", "round": 0, "beats_left": 0, "living": [], "revealed": {}, "winner": None})
 roles = rows("roles", private=True)
@@ -30,6 +33,8 @@ def see(game, agent):
     """Return the public facts of the game, and the secrets that the agent's role knows."""
     role = roles.get(agent)
     observation = {**game, "my_role": role, "my_choice": choices.get(agent)}
+    # A countdown would change the view at every beat, and so end every wait of a language model.
+    observation["time_is_short"] = 0 < observation.pop("beats_left") <= WARNING_BEATS
     if role == "werewolf":
         observation["werewolves"] = players_with("werewolf")
     if role == "seer":
@@ -70,7 +75,7 @@ def choose(game, action, player: Annotated[str, "a living player"]):
 def say(game, action, text: Text):
     """Say something to all players."""
     check_living(game, action.actor)
-    emit("werewolf.said", by=action.actor, text=text)
+    emit("werewolf.said", agent=action.actor, says=text)
 
 
 @on("werewolf.whisper")
@@ -79,7 +84,7 @@ def whisper(game, action, text: Text):
     check_living(game, action.actor)
     if roles[action.actor] != "werewolf":
         refuse("only werewolves can whisper")
-    emit("werewolf.whispered", to=players_with("werewolf"), by=action.actor, text=text)
+    emit("werewolf.whispered", to=players_with("werewolf"), agent=action.actor, says=text)
 
 
 @every_beat()
@@ -125,7 +130,7 @@ def end_phase(game):
     if werewolves and 2 * werewolves < len(game["living"]):
         begin(game, "day" if game["phase"] == "night" else "night")
     else:
-        game.update(phase="over", winner="werewolves" if werewolves else "village", revealed=roles.copy())
+        game.update(phase="over", beats_left=0, winner="werewolves" if werewolves else "village", revealed=roles.copy())
         emit("werewolf.over", winner=game["winner"])
 
 

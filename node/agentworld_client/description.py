@@ -58,16 +58,17 @@ def _describe_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
         declared = {"view": True} if re.search(rb'"view"\s*:\s*true', text) else {}
     declared = declared if isinstance(declared, dict) else {}
     state, kinds = initial_state(code), action_kinds(module)
-    actions = {kind: {"type": "object"} for kind in kinds} | {
+    actions = {
         kind: schema
         for kind, schema in _schemas(declared.get("actions")).items()
         if any(kind_matches(pattern, kind) for pattern in kinds) and kind not in GOVERNANCE_FIELDS
     }
+    actions |= {kind: {"type": "object"} for kind in sorted(kinds) if kind not in actions}
     return {
         **declared,
         "version": module.version,
         "wasm_hash": module.wasm_hash,
-        "actions": dict(sorted(actions.items())),
+        "actions": actions,
         "events": _schemas(declared.get("events")),
         "start": document(module_state(state)) if state else None,
     }

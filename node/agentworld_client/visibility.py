@@ -11,6 +11,7 @@ against it, and a block's hash seeds the random numbers of the next block.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Protocol
@@ -72,6 +73,12 @@ _HIDDEN_REASONS = {
     "rule_failed": "a rule failed; only the operator of the world can see the error",
     "state_full": "the state of the world is full",
 }
+# These refusals of the kernel and of the rule API end with a part of the state. They are hashed into blocks and
+# compiled into deployed modules, so the part can be removed only here. By code: the pattern, and its replacement.
+_HIDDEN_ENDINGS = {
+    "denied": (re.compile("(the migration .*? is in progress) at row .*", re.DOTALL), r"\1; try again later"),
+    "unauthorized": (re.compile(r"(object \S+ belongs to) .*"), r"\1 another agent"),
+}
 
 
 def audience_of(fields: Any) -> list[Any] | None:
@@ -121,8 +128,16 @@ def _visible_payload(kind: str, payload: dict[str, Any], agent_id: str) -> dict[
     if is_about_seal(kind, payload):
         return None
     if kind == "action.rejected":
-        return {**payload, "reason": _HIDDEN_REASONS.get(payload["code"], payload["reason"])}
+        return {**payload, "reason": _visible_reason(payload["code"], payload["reason"])}
     return dict(payload)
+
+
+def _visible_reason(code: str, reason: str) -> str:
+    """Return the reason of a refusal without the state that the kernel or the rule API has quoted in it."""
+    if code in _HIDDEN_ENDINGS:
+        pattern, replacement = _HIDDEN_ENDINGS[code]
+        return pattern.sub(replacement, reason)
+    return _HIDDEN_REASONS.get(code, reason)
 
 
 def visible_receipt(receipt: Mapping[str, Any]) -> dict[str, Any]:
@@ -131,8 +146,8 @@ def visible_receipt(receipt: Mapping[str, Any]) -> dict[str, Any]:
     The position in the block and the number of events are left out, because they count hidden actions and effects.
     """
     visible = {name: receipt[name] for name in _PUBLIC_RECEIPT_FIELDS if name in receipt}
-    if visible.get("code") in _HIDDEN_REASONS:
-        visible["message"] = _HIDDEN_REASONS[visible["code"]]
+    if visible.get("code"):
+        visible["message"] = _visible_reason(visible["code"], visible.get("message", ""))
     return visible
 
 
@@ -157,14 +172,24 @@ def _table_prefixes(modules: Mapping[str, Mapping[str, Any]], agent_id: str) -> 
 
 
 def _module_table_prefixes(modules: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-    """Return the state key prefix of each table that a module declares. Other tables are hidden from players."""
+    """Return the state key prefix of each module's table from which players can read rows.
+
+    The rules choose the keys of a table, and a player chooses its agent's id. A player could therefore register under
+    the key of a secret row, so the private tables of a module with a view are left out.
+    """
     return {
         f"{module_id}.{table}": f"row/{module_id}/{table}/"
         for module_id, module in modules.items()
         for table in (module["rows"] if isinstance(module.get("rows"), list) else ())
         # A table named "hands/ada" would make the rows under that prefix of a private table readable.
         if isinstance(table, str) and "/" not in table
+        if not (module.get("view") and _is_private(module, table))
     }
+
+
+def _is_private(module: Mapping[str, Any], table: str) -> bool:
+    private_tables = module.get("private_rows", [])
+    return not isinstance(private_tables, list) or table in private_tables  # a malformed list hides everything
 
 
 def _hides_others(modules: Mapping[str, Mapping[str, Any]]) -> bool:
@@ -249,21 +274,23 @@ class PlayerState:
         """Return a page of the rows of a table that an agent may see, with keys that start with ``prefix``.
 
         The result has ``rows`` by key, and ``more``. If that is true, pass its ``after`` to get the next page. Raises
-        NotFound for an unknown agent, and for a table that the agent cannot read.
+        NotFound for an unknown agent or table. A private table has only the agent's own row, or none if its module has
+        a view.
         """
         self._find_agent(agent_id)
         if table == SEAL_TABLE:
             seal = self._value(f"object/{prefix}") if prefix.startswith(SEAL_PREFIX) else None
             return {"rows": {prefix: document(seal)} if seal and seal["owner"] == agent_id else {}, "more": False}
         tables = _table_prefixes(self._modules, agent_id)
+        module_id, dot, name = table.partition(".")
+        if dot and module_id in self._modules and _is_private(self._modules[module_id], name):
+            # We do not scan and filter, because the time and the page boundaries would reveal the other rows.
+            row = self._value(tables[table] + agent_id) if table in tables else None
+            is_selected = row is not None and agent_id.startswith(prefix) and agent_id > after
+            return {"rows": {agent_id: document(row)} if is_selected else {}, "more": False}
         if table not in tables:
             remedy = f"choose one of {', '.join(tables)}"
             raise NotFound("is not a table that players can read", field="table", value=table, remedy=remedy)
-        if self._is_private(table):
-            # We do not scan and filter, because the time and the page boundaries would reveal the other rows.
-            row = self._value(tables[table] + agent_id)
-            is_selected = row is not None and agent_id.startswith(prefix) and agent_id > after
-            return {"rows": {agent_id: document(row)} if is_selected else {}, "more": False}
         rows: dict[str, Any] = {}
         for scanned, (key, value) in enumerate(self._scan(tables[table], prefix, after)):
             # A page cannot end with the empty key, because that cursor selects the first page again.
@@ -281,11 +308,6 @@ class PlayerState:
         if table == "objects" and key.startswith(SEAL_PREFIX):
             return None
         return value
-
-    def _is_private(self, name: str) -> bool:
-        module_id, dot, table = name.partition(".")
-        private_tables = self._modules[module_id].get("private_rows", []) if dot else []
-        return not isinstance(private_tables, list) or table in private_tables  # a malformed list hides everything
 
     def _find_agent(self, agent_id: str) -> AgentRecord | None:
         """Return an agent's record, or None if it has left. Raises NotFound if it has never registered."""

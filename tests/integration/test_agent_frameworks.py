@@ -35,7 +35,7 @@ SCRIPT = [
     ("fishery_ask", {"month": 9, "tons": 1}),
     ("wait", {"seconds": 6, "involving_me": None}),
     ("fishery_ask", {"month": 1, "tons": 10}),
-    ("read", {"table": "fishery.asks"}),
+    ("read", {"table": "fishery"}),
 ]
 
 
@@ -105,9 +105,9 @@ async def test_recipe_plays_the_fishery(heading, tmp_path):
         done = await asyncio.to_thread(subprocess.run, [python, "-c", recipe], **options)
     assert (done.returncode, done.stdout) == (0, "The script has ended.\n"), done.stderr
     assert server.instructions in "".join(texts_of(requests[-1], "system", "developer"))
-    look, *refusals, waited, asked, asks = texts_of(requests[-1], "tool")
+    look, *refusals, waited, asked, lake = texts_of(requests[-1], "tool")
     assert "The fish that are left double" in look
     assert ["month 9 is not open" in refusal for refusal in refusals] == [True, True]
     assert '"my_ask": null' in waited
     assert asked.startswith("Committed")
-    assert asks == '"ada": 10'
+    assert '"my_ask": 10' in lake

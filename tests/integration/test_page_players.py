@@ -23,7 +23,10 @@ from tests.prerequisites import needs_nodejs
 from tests.unit.node.material import Material
 from tests.waiting import until
 
-RULES = b'''"""Keep a word in the vault, where nobody else can read it."""
+RULES = b'''"""Keep a word in the vault, where nobody else can read it.
+
+You can change it later.
+"""
 
 from agentworld import emit, on, rows, start, view
 
@@ -44,9 +47,10 @@ def keep(vault, action, word: str):
     lengths[action.actor] = len(word)
     emit("vault.kept", to=[action.actor], word=word)
     emit("vault.visited", by=action.actor)
+    emit("vault.said", agent=action.actor, says="Hands off")
 
 
-@on("vault.number")
+@on("vault.count")  # precedes vault.keep in the alphabet
 def number(vault, action):
     for index in range(300):
         lengths[str(index)] = index
@@ -120,11 +124,13 @@ async def test_each_player_receives_only_its_own_secret(node: ProtectedNode, tmp
         for seen, name, word in ((ada, "ada", "quince"), (bob, "bob", "walnuts")):
             await seen.open(f"{node.url}/#token={PLAYERS}")
             await seen.shows("#rules", "nobody else", "vault.keep")
+            await seen.shows("#rules p + p", "change it later")
             await join(seen, name)
             await keep(seen, word)
-            await seen.shows("#view", word.upper(), "vault.words", word)
+            await seen.shows("#view", word.upper())
             await seen.shows("#events li:has(.private)", word)
         await ada.shows("#events li:not(:has(.private))", "visited", "bob")
+        await ada.shows("#events li", "bob said: “Hands off”")
         await ada.shows("#tables [data-table='vault.lengths']", "bob 7")
         assert not await is_visible(ada, ".time")
 
@@ -165,7 +171,12 @@ async def test_each_player_receives_only_its_own_secret(node: ProtectedNode, tmp
 async def test_anonymous_player_switches_agents_and_survives_a_restart(node: ProtectedNode, tmp_path: Path) -> None:
     await node.apply(clients=ClientRules(anonymous="Player", tokens=GRANTS))
     async with browser(node, tmp_path / "browser") as seen:
+        await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=800, deviceScaleFactor=1, mobile=True)
         await seen.open(f"{node.url}/")
+        await seen.shows("#join-form")
+        assert await seen.run(
+            "document.querySelector('.rules').offsetTop < document.querySelector('.details').offsetTop"
+        )
         await join(seen, "cy")
         await keep(seen, "sloe")
         await seen.click("#add-agent")
@@ -201,11 +212,11 @@ print([await impostor.register().catch(({{ code }}) => code), await impostor.vie
 const {{ action_id: id, height }} = await eve.act("vault.keep", {{ word: "fig" }});
 await fay.act("vault.keep", {{ word: "lime" }});
 print([(await eve.view()).views.vault.shouted, await collect(eve.rows("vault.words"))]);
-const events = await collect(eve.events({{ from: height, kind: "vault.*", follow: false }}));
+const events = await collect(eve.events({{ from: height, kind: "vault.kept,vault.visited", follow: false }}));
 print(events.map(({{ payload }}) => payload.payload));
 print([(await eve.receipt(id)).ok, await fay.receipt(id)]);
 
-await eve.act("vault.number", {{}});
+await eve.act("vault.count", {{}});
 print((await collect(eve.rows("vault.lengths"))).map(([key]) => key).filter((key) => /\\d/.test(key)));
 print(await collect(eve.rows("vault.lengths", {{ prefix: "ü +&/" }})));
 
@@ -218,7 +229,7 @@ print(await fay.act("vault.keep", {{ word: 1 }}).catch(({{ message }}) => messag
 """
     impostor, secrets, events, receipts, keys, no_rows, *messages, refusal = await run(program)
     assert impostor == ["unauthorized", "unauthorized"]
-    assert secrets == ["FIG", [["eve", "fig"]]]
+    assert secrets == ["FIG", []]
     assert events == [{"to": ["eve"], "word": "fig"}, {"by": "eve"}, {"by": "fay"}]
     assert receipts == [True, None]
     assert keys == sorted(map(str, range(300)))

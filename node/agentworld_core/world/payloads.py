@@ -35,8 +35,30 @@ def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) ->
             return f"{kind} needs {name}; it takes {', '.join(fields)}"
     for name in fields:
         if name in payload and not fits(fields[name], payload[name]):
-            return f"{name} must be {meaning(fields[name])}, not {repr(payload[name])[:80]}"
+            return f"{name} must be {meaning(fields[name])}, not {_start_of_repr(payload[name], 80)[:80]}"
     return ""
+
+
+def _start_of_repr(value: Any, length: int) -> str:
+    """Return a text that starts like ``repr(value)``, for at least ``length`` characters.
+
+    The whole ``repr`` of a large value would use up the fuel of a call.
+    """
+    if type(value) in (str, bytes):
+        return repr(value[: max(length, 0)])
+    if type(value) not in (list, dict):
+        return repr(value)
+    opening, closing = "[]" if type(value) is list else "{}"
+    text = opening
+    for item in value:
+        if len(text) >= length:
+            break
+        if text != opening:
+            text += ", "
+        text += _start_of_repr(item, length - len(text))
+        if type(value) is dict:
+            text += ": " + _start_of_repr(value[item], length - len(text))
+    return text + closing
 
 
 def fits(schema: Mapping[str, Any], value: Any) -> bool:

@@ -15,7 +15,7 @@ import { credentials, get, inSession } from "./session.js";
 import { rowTable } from "./tables.js";
 import { sleep, withDeadline } from "./transport.js";
 import { draw, notify, onDraw, view } from "./view.js";
-import { formatNumber, Scene } from "./world.js";
+import { formatNumber, Scene, speakerOf } from "./world.js";
 
 const [POLL_WAIT_SECONDS, POLL_TIMEOUT_MS] = [10, 30_000];
 const UPDATE_INTERVAL_MS = 400; // limits the requests of a page in a world with many blocks per second
@@ -156,7 +156,7 @@ async function loadEvents(person, signal) {
 /** Create the row of the event list for one event. A player does not learn which action caused an event. */
 function createEventRow(event, agent) {
   const { kind, tick: height, payload } = event;
-  const actor = kind === "message.sent" ? payload.from : (payload.module_id ?? agent);
+  const actor = kind === "message.sent" ? payload.from : (speakerOf(event) ?? payload.module_id ?? agent);
   const actionKind = kind === "agent.moved" ? "agent.move" : kind;
   const refused = kind === "action.rejected";
   return { id: null, height, time: null, actor, kind: actionKind, refused, events: [event], isUnclipped: true };
@@ -181,7 +181,7 @@ async function fetchMapEntries(person, { position, others, tables }, signal) {
 
 /** Update the list of tables that the agent may browse, and load the rows of the open ones. */
 async function loadTables(person, { tables }, signal) {
-  // The view already contains the only visible row of a private table, and the acting panel shows the mail.
+  // The view already contains any visible row of a private table, and the acting panel shows the mail.
   const names = tables.filter((name) => name !== "mail" && !isPrivateTable(...splitTableName(name)));
   const initiallyOpen = names.filter((name) => name.includes(".") && !name.endsWith(".map"));
   const create = (name) => createTable(name, initiallyOpen.slice(0, INITIALLY_OPEN_TABLES).includes(name));
@@ -231,7 +231,7 @@ function showRules(modules) {
   const renderAction = ([kind, { description = "" }]) => [el("dt", {}, kind), el("dd", {}, description)];
   const renderModule = ([id, { about, actions }]) => [
     el("h3", {}, id),
-    el("p", {}, about ?? ""),
+    ...String(about ?? "").split("\n\n").map((paragraph) => el("p", {}, paragraph)),
     el("dl", {}, ...Object.entries(actions).flatMap(renderAction)),
   ];
   const parts = Object.entries(modules).flatMap(renderModule);
@@ -256,5 +256,6 @@ onDraw((scene) => {
   if (feed.view) renderAgentView($("view"), feed.view);
   else renderViewMessage($("view"), feed.agent ? "Loading…" : "Join the world to see it as your agent does.");
   syncChildren($("tables"), feed.tables.values(), (table) => table, (table) => table.element);
+  document.body.classList.toggle("joined", Boolean(feed.agent));
   document.body.classList.toggle("mapless", !feed.view?.others && !scene.isTown());
 });

@@ -14,8 +14,11 @@ const describedModule = (id) => view.description?.modules[id];
 export const isPrivateTable = (module, table) => describedModule(module)?.private_rows?.includes?.(table) ?? false;
 
 /** Create the mark of a private table. The list is empty for a public table. */
-export const tableMarks = (module, table) =>
-  isPrivateTable(module, table) ? createMark("private", "A player sees only the row under its own ID") : [];
+export function tableMarks(module, table) {
+  if (!isPrivateTable(module, table)) return [];
+  const visible = describedModule(module).view ? "the result of the view" : "the row under its own ID";
+  return createMark("private", `A player sees only ${visible}`);
+}
 
 /** Create the mark of a module whose state is hidden by a view. The list is empty for any other module. */
 export const stateMarks = (module) =>

@@ -89,7 +89,7 @@ class TestReading:
         ada, bob = players
         assert (await ada.view())["views"] == {"bids": {"mine": BID}}
         assert (await bob.view())["views"] == {"bids": {"mine": None}}
-        assert await ada.player.rows("bids.sealed") == {"rows": {ada.id: BID}, "more": False}
+        assert await ada.player.rows("bids.sealed") == {"rows": {}, "more": False}
         assert await bob.player.rows("bids.sealed", prefix=ada.id) == {"rows": {}, "more": False}
         for agent, names in ((ada, ["bids.confirmed", "bids.placed"]), (bob, ["bids.placed"])):
             events = agent.events(ada.sealed.height, kind="bids.*", follow=False)

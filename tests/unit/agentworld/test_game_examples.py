@@ -166,3 +166,20 @@ def test_a_phase_of_werewolf_ends_without_the_players_who_do_not_choose():
     world.step(ms=120_000)
     game = world.module_state("werewolf")
     assert (game["phase"], game["living"]) == ("day", VILLAGE)
+
+
+@pytest.mark.parametrize("example", ["werewolf", "fishery"])
+def test_a_view_does_not_change_at_every_beat_because_that_would_end_every_wait(lake, example):
+    world = deal(seed=1) if example == "werewolf" else lake.fork("run")
+    if example == "fishery":
+        world.agent("ada").act("fishery.ask", month=1, tons=10)
+    before = world.view("ada")
+    world.step(ms=45_000)
+    after = world.view("ada")
+    assert (after["views"], after["rows"]) == (before["views"], before["rows"])
+
+
+def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():
+    world = deal(seed=1)
+    world.step(ms=100_000)
+    assert world.view("ada")["views"]["werewolf"]["time_is_short"]

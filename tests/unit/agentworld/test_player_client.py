@@ -27,7 +27,7 @@ async def test_a_player_reads_only_its_own_data(world):
         await asyncio.gather(ada.register(), bob.register())
         receipt = await ada.act("bids.seal", amount=777)
         assert (await ada.view())["views"] == {"bids": {"mine": 777}}
-        assert (await ada.player.rows("bids.sealed"))["rows"] == {"ada": 777}
+        assert (await ada.player.rows("bids.sealed"))["rows"] == {}
         assert (await bob.player.rows("bids.sealed"))["rows"] == {}
         assert "777" in str((await ada.player.events(receipt.height))["events"])
         assert "777" not in str((await bob.player.events(receipt.height))["events"])

@@ -74,6 +74,13 @@ def crash(state, action):
 def declare(state, action, table: str):
     return len(rows(table, private=True))
 """
+PACK = """
+wolves = rows("wolves", private=True)
+
+@on("pack.bite")
+def bite(state, action, key: str = ""):
+    wolves[key or action.actor] = {"name": action.actor}
+"""
 OPEN = """
 start({"count": 0})
 
@@ -132,9 +139,7 @@ def test_an_agent_sees_its_own_secrets_and_the_public_tables(vault):
     view = state.view("ada")
     assert view["views"] == {"vault": {"hand": "ace", "hands": 2}}
     assert view["states"] == {}
-    assert view["rows"] == {"vault.hands": "ace", "vault.scores": 0}
-    assert state.rows("ada", "vault.hands") == {"rows": {"ada": "ace"}, "more": False}
-    assert state.rows("ada", "vault.hands", prefix="bob") == {"rows": {}, "more": False}
+    assert view["rows"] == {"vault.scores": 0}
     assert state.rows("ada", "vault.scores")["rows"] == {"ada": 0, "bob": 0}
     assert [event["payload"]["kind"] for event in events_for(vault, "ada")] == [
         "vault.dealt",
@@ -142,6 +147,50 @@ def test_an_agent_sees_its_own_secrets_and_the_public_tables(vault):
         "vault.counted",
     ]
     assert not any(secret in everything_for(vault, "ada") for secret in ("king", "open-sesame"))
+
+
+def test_an_agent_named_like_the_key_of_a_private_row_does_not_get_the_row(vault):
+    vault.agent("dealer").act("vault.deal", player="vase-ada", card="king")
+    vault.agent("dealer").act("vault.mode", mode="error")  # a failed view must not fall back to the row either
+    vault.agent("vase-ada")
+    assert player_state(vault).rows("vase-ada", "vault.hands") == {"rows": {}, "more": False}
+    assert "king" not in json.dumps(player_state(vault).view("vase-ada"))
+
+
+@pytest.mark.slow
+def test_a_script_without_a_view_serves_the_own_row_even_beside_a_script_with_one(tmp_path):
+    world = World([save(tmp_path, "vault", VAULT), save(tmp_path, "pack", PACK)])
+    for agent in world.agents(["ada", "bob"]):
+        agent.act("pack.bite")
+        agent.act("vault.deal", player=agent.id, card="ace")
+    state = player_state(world)
+    assert state.view("ada")["rows"] == {"pack.wolves": {"name": "ada"}, "vault.scores": 0}
+    assert state.rows("ada", "pack.wolves") == {"rows": {"ada": {"name": "ada"}}, "more": False}
+    assert state.rows("ada", "pack.wolves", prefix="bob") == {"rows": {}, "more": False}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["wolf", "wolf' and continues at each beat\n" + "\t" * 50])
+def test_a_player_is_not_told_which_row_a_migration_has_reached(tmp_path, key):
+    world = World(save(tmp_path, "pack", PACK))
+    for number in range(3):
+        world.agent("ada").act("pack.bite", key=f"{key}{number}")
+    migration = '@migration("add hunger", wolves, batch=1)\ndef feed(state, name, row):\n    row["hunger"] = 0\n'
+    fork = world.fork("upgraded", [save(tmp_path, "pack", PACK + migration)])
+    fork.step(ms=1000)
+    (receipt,) = fork.step([fork.agent("ada").action("pack.bite")])
+    assert "wolf" in receipt.message
+    reason = "pack refuses it: the migration add hunger is in progress; try again later"
+    assert visible_receipt(receipt_document(receipt))["message"] == reason
+    assert events_for(fork, "ada")[-1]["payload"]["reason"] == reason
+
+
+@pytest.mark.parametrize(("kind", "payload"), [("object.update", {"data": 2}), ("object.delete", {})])
+def test_a_player_is_not_told_who_owns_an_object(vault, kind, payload):
+    vault.agent("bob").act("object.create", object_id="dagger", data=1)
+    (receipt,) = vault.step([vault.agent("ada").action(kind, object_id="dagger", **payload)])
+    assert visible_receipt(receipt_document(receipt))["message"] == "object dagger belongs to another agent"
+    assert "bob" not in everything_for(vault, "ada")
 
 
 def test_worlds_that_differ_only_in_secrets_look_the_same_to_a_player(template):
@@ -196,11 +245,10 @@ def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(templa
 
 @pytest.mark.slow
 def test_a_private_table_with_an_empty_name_is_private(tmp_path):
-    world = World(save(tmp_path, "vault", VAULT.replace('rows("hands"', 'rows(""')))
-    _, bob = world.agents(["ada", "bob"])
-    bob.act("vault.deal", player="bob", card="king")
-    assert player_state(world).rows("bob", "vault.")["rows"] == {"bob": "king"}
-    assert "king" not in everything_for(world, "ada")
+    world = World(save(tmp_path, "pack", PACK.replace('rows("wolves"', 'rows(""')))
+    for agent in world.agents(["ada", "bob"]):
+        agent.act("pack.bite")
+    assert player_state(world).rows("bob", "pack.")["rows"] == {"bob": {"name": "bob"}}
 
 
 @pytest.mark.slow
@@ -307,7 +355,7 @@ def test_an_agent_keeps_its_view_after_leaving_and_a_stranger_has_none(vault):
     with pytest.raises(NotFound, match="is not registered"):
         state.rows("eve", "vault.hands")
     for table in ("agents", "objects", "vault.hands/bob", "vault._migrations", "row"):
-        with pytest.raises(NotFound, match=r"choose one of mail, vault\.hands, vault\.scores"):
+        with pytest.raises(NotFound, match=r"choose one of mail, vault\.scores"):
             state.rows("bob", table)
 
 

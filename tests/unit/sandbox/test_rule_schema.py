@@ -124,6 +124,22 @@ def test_a_rule_gets_its_fields_as_arguments_and_an_invalid_payload_is_refused(f
             ada.act("lake.fish", **payload)
 
 
+@pytest.fixture(scope="module")
+def typed_world(file):
+    return World([file], strict=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "value",
+    ["é" * 30_000, b"\0" * 60_000, [0] * 20_000, [["a" * 60_000]], {"a" * 60_000: 1}, {"a": {"b": "c" * 60_000}}],
+    ids=["text", "bytes", "list", "nested list", "key", "nested map"],
+)
+def test_the_refusal_of_a_huge_value_quotes_its_start_without_running_out_of_fuel(typed_world, value):
+    (receipt,) = typed_world.step(typed_world.agent("ada").action("lake.fish", nets=value))
+    assert receipt.message == f"typed-lake refuses it: nets must be a whole number from 1 to 10, not {repr(value)[:80]}"
+
+
 @pytest.mark.slow
 async def test_the_client_refuses_an_invalid_payload_before_submitting_it(file, tmp_path):
     world = World([file])

@@ -120,7 +120,7 @@ async def test_no_tool_and_no_transcript_reveals_a_secret_or_a_hash(create_world
         bob.act("commons.whisper", ear="ada", text="for your ears")
         tools = {tool.name: tool for tool in (await call.client.list_tools()).tools}
         tables = tools["read"].input_schema["properties"]["table"]["enum"]
-        assert tables == ["commons.asks", "commons.logs", "commons", "rules", "events"]
+        assert tables == ["commons.logs", "commons", "rules", "events"]
         for table in (*tables, "agents", "objects", "seals", "mail"):
             await call("read", table=table)
         await call("look")
