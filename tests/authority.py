@@ -16,30 +16,43 @@ from agentworld_core.access import ServerCertificate
 
 
 class Authority:
-    """A CA with a new key. ``pem`` is its certificate."""
+    """A CA with a new key. ``pem`` is its certificate. With a ``parent``, it is an intermediate CA."""
 
-    def __init__(self) -> None:
+    def __init__(self, parent: Authority | None = None, *, from_day: float = -400, to_day: float = 400) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _random_name()
+        self.pem = self.certify(parent or self, from_day=from_day, to_day=to_day)
+
+    def certify(self, parent: Authority, *, from_day: float = -400, to_day: float = 400) -> str:
+        """Return a certificate for this CA's name and key that ``parent`` has signed."""
+        validity = _in_days(from_day), _in_days(to_day)
         certificate = (
-            x509.CertificateBuilder(self._name, self._name, self._key.public_key(), 1, _in_days(-400), _in_days(400))
+            x509.CertificateBuilder(parent._name, self._name, self._key.public_key(), 1, *validity)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(x509.KeyUsage(*[False] * 5, True, *[False] * 3), critical=True)  # only keyCertSign
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
-            .sign(self._key, hashes.SHA256())
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(parent._key.public_key()), critical=False)
+            .sign(parent._key, hashes.SHA256())
         )
-        self.pem = certificate.public_bytes(Encoding.PEM).decode()
+        return certificate.public_bytes(Encoding.PEM).decode()
 
     def issue(
-        self, names: Sequence[str] = ("127.0.0.1", "localhost"), *, from_day: float = -1, to_day: float = 89
+        self,
+        names: Sequence[str] = ("127.0.0.1", "localhost"),
+        *,
+        from_day: float = -1,
+        to_day: float = 89,
+        curve: type[ec.EllipticCurve] = ec.SECP256R1,
+        usage: x509.ObjectIdentifier = x509.OID_SERVER_AUTH,
     ) -> ServerCertificate:
         """Issue a certificate for host names and IP addresses. Its validity is given in days from now."""
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = ec.generate_private_key(curve())
         validity = _in_days(from_day), _in_days(to_day)
         certificate = (
             x509.CertificateBuilder(
                 self._name, _random_name(), key.public_key(), x509.random_serial_number(), *validity
             )
+            .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
             .add_extension(x509.SubjectAlternativeName(map(_alternative_name, names)), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())

@@ -14,7 +14,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 
-from agentworld_client.util.certificates import describe_certificate, parse_certificate
+from agentworld_client.util.certificates import check_keeps_intermediates, describe_certificate, parse_certificate
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.secret_files import parse_token
 from agentworld_control import conditions as reasons
@@ -202,14 +202,17 @@ def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tup
         return keep_last(reasons.CERTIFICATE_UNUSABLE, problem)
     try:
         certificate = parse_certificate(data["tls.crt"], data["tls.key"])
+        check_keeps_intermediates(certificate.chain, last.chain)
     except InvalidField as error:
         return keep_last(reasons.CERTIFICATE_UNUSABLE, f"is unusable: {error}")
     facts = describe_certificate(certificate.chain)
     if now_ms < facts.not_before_ms:
-        problem = f"has a certificate that is not valid before {timestamp(facts.not_before_ms)}. Check the clocks"
+        problem = (
+            f"has {facts.begins_last}, which is not valid before {timestamp(facts.not_before_ms)}. Check the clocks"
+        )
         return keep_last(reasons.CERTIFICATE_NOT_YET_VALID, problem, min(facts.not_before_ms, due_ms))
     if now_ms >= facts.not_after_ms:
-        problem = f"has a certificate that expired at {timestamp(facts.not_after_ms)}. Renew it"
+        problem = f"has {facts.ends_first}, which expired at {timestamp(facts.not_after_ms)}. Renew it"
         return keep_last(reasons.CERTIFICATE_EXPIRED, problem)
     next_change_ms = facts.warn_from_ms if now_ms < facts.warn_from_ms else facts.not_after_ms
     return certificate, "", min(next_change_ms, due_ms)

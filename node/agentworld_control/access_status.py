@@ -114,6 +114,7 @@ def _check_certificate(certificate: ServerCertificate, reason: str, *, now_ms: i
     if certificate.problem:
         return false(kind, reason, f"{certificate.problem}. The last usable certificate is served (valid to {expiry})")
     if facts.problem(now_ms) is not None:
-        message = f"the certificate expires at {expiry}. Renew it in the Secret of spec.gateway.tls"
+        message = f"{facts.ends_first} expires at {expiry}. Renew it in the Secret of spec.gateway.tls"
         return false(kind, reasons.CERTIFICATE_EXPIRING_SOON, message)
-    return true(kind, message=f"the certificate is valid until {expiry}")
+    note = "" if facts.works_in_browsers else ", but browsers do not accept its key. For them, use RSA or ECDSA P-256"
+    return true(kind, message=f"the certificate is valid until {expiry}{note}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import os
 from collections.abc import Iterator
@@ -201,6 +202,13 @@ for (const other of ["", {json.dumps(Authority().pem)}, "ca.crt", undefined])
     await node.apply(tls=node.authority.issue(["gateway.example"]))
     (mismatch,) = await run(f"{constants(node)} print(await failure(description({{ gateway, token: team, ca }})));")
     assert "host name" in mismatch
+
+    intermediate = Authority(node.authority)
+    issued = intermediate.issue()
+    await node.apply(tls=dataclasses.replace(issued, chain=issued.chain + intermediate.pem))
+    options = f"{{ gateway, token: team, ca: {json.dumps(intermediate.pem)} }}"
+    (outcome,) = await run(f"{constants(node)} print(await description({options}).then(() => 'ok', String));")
+    assert outcome == "ok"
 
 
 async def test_token_reaches_neither_the_target_of_a_redirect_nor_the_host_of_a_share_link() -> None:

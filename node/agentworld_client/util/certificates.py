@@ -7,9 +7,16 @@ import os
 import re
 import ssl
 import tempfile
+import warnings
+from collections.abc import Sequence
+from contextlib import suppress
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.utils import CryptographyDeprecationWarning
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.access import MAX_PEM_CHARACTERS, ServerCertificate
@@ -27,38 +34,45 @@ EXPIRING_SOON = "ExpiringSoon"
 _PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]*)-----END \1-----")
 _CHAIN_REMEDY = "provide the server's certificate in PEM format, followed by its intermediate certificates"
 _KEY_REMEDY = "provide the certificate's private key in PEM format, without a passphrase"
+_KEY_TYPES = "use an intact RSA key of at least 2048 bits, or an ECDSA key on the curve P-256"
+_VERIFY_NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the ssl module does not name
+_HANDSHAKE_ROUND_TRIPS = 3  # enough for TLS 1.2, and for a TLS 1.3 server that asks for another key share
 
 
 @dataclass(frozen=True, kw_only=True)
 class CertificateFacts:
-    """The validity period, the SHA-256 fingerprint in hexadecimal, and the host names of a server's certificate."""
+    """The period in which clients accept a server's certificate, and its SHA-256 fingerprint and host names.
+
+    The period also depends on the CA certificates in the chain. ``begins_last`` and ``ends_first`` name the
+    certificates that limit it, for messages.
+    """
 
     not_before_ms: int
     not_after_ms: int
+    warn_from_ms: int
+    """The time from which the certificate counts as expiring soon."""
+    begins_last: str
+    ends_first: str
     fingerprint: str
     names: tuple[str, ...]
-
-    @property
-    def warn_from_ms(self) -> int:
-        """The time from which the certificate counts as expiring soon."""
-        return self.not_after_ms - min(EXPIRY_WARNING_MS, (self.not_after_ms - self.not_before_ms) // 4)
+    works_in_browsers: bool
 
     def problem(self, now_ms: int) -> tuple[str, str] | None:
         """Return a reason and a message if the certificate is not valid at ``now_ms`` or expires soon."""
         remedy = "renew it in the Secret that spec.gateway.tls names"
         if now_ms >= self.not_after_ms:
-            return "Expired", f"the TLS certificate expired at {timestamp(self.not_after_ms)}; {remedy}"
+            return "Expired", f"{self.ends_first} expired at {timestamp(self.not_after_ms)}; {remedy}"
         if now_ms < self.not_before_ms:
             start = timestamp(self.not_before_ms)
-            return "NotYetValid", f"the TLS certificate is not valid before {start}; check the clocks, or replace it"
+            return "NotYetValid", f"{self.begins_last} is not valid before {start}; check the clocks, or replace it"
         if now_ms >= self.warn_from_ms:
-            return EXPIRING_SOON, f"the TLS certificate expires at {timestamp(self.not_after_ms)}; {remedy}"
+            return EXPIRING_SOON, f"{self.ends_first} expires at {timestamp(self.not_after_ms)}; {remedy}"
         return None
 
 
 @functools.lru_cache(maxsize=256)
 def parse_certificate(chain: bytes, private_key: bytes) -> ServerCertificate:
-    """Return a certificate chain and its private key in normalized PEM, after checking that a server can use them.
+    """Return a certificate chain and its private key in normalized PEM, after checking that a client can connect.
 
     The dates are not checked. Raises InvalidField, whose field is ``tls.crt`` or ``tls.key``.
     """
@@ -67,8 +81,87 @@ def parse_certificate(chain: bytes, private_key: bytes) -> ServerCertificate:
         private_key=_extract_pem(private_key, "PRIVATE KEY", field="tls.key", remedy=_KEY_REMEDY),
     )
     describe_certificate(certificate.chain)
-    create_server_context(certificate)
+    server_context = create_server_context(certificate)
+    certificates = x509.load_pem_x509_certificates(certificate.chain.encode())
+    path = _find_path(certificates)
+    if len(path) == 1 < len(certificates) and _needs_issuer(path[0]):
+        raise _missing_issuer_error(path[0])
+    _try_handshake(server_context, anchor=path[-1])
     return certificate
+
+
+def check_keeps_intermediates(chain: str, previous_chain: str) -> None:
+    """Raise InvalidField if a renewed chain lacks an intermediate that the previous one had, and that it still needs.
+
+    That happens if the Secret gets only the server's certificate instead of the full chain. A first chain cannot be
+    checked in this way, because its issuer may be a root that the clients trust.
+    """
+    last = _find_path(x509.load_pem_x509_certificates(chain.encode()))[-1]
+    previous = x509.load_pem_x509_certificates(previous_chain.encode())[1:] if previous_chain else []
+    if _needs_issuer(last) and any(
+        _has_issued(issuer, last) and issuer.subject != issuer.issuer for issuer in previous
+    ):
+        raise _missing_issuer_error(last)
+
+
+def _missing_issuer_error(certificate: x509.Certificate) -> InvalidField:
+    message = f"lacks the CA certificate {certificate.issuer.rfc4514_string()}"
+    return InvalidField(message, field="tls.crt", remedy=_CHAIN_REMEDY)
+
+
+def _find_path(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return the server's certificate and its issuers, in order. Clients ignore the other certificates of a chain."""
+    path, unused = [certificates[0]], list(certificates[1:])
+    while _needs_issuer(path[-1]) and (issuers := [other for other in unused if _has_issued(other, path[-1])]):
+        path.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
+        unused.remove(path[-1])
+    return path
+
+
+def _needs_issuer(certificate: x509.Certificate) -> bool:
+    """Return whether a client looks for a certificate's issuer in the chain.
+
+    Clients have the public roots. A chain often has another copy of one, which an older root has signed for the sake of
+    old devices. The expiry of that copy does not matter.
+    """
+    return certificate.issuer != certificate.subject and certificate.issuer not in _public_root_names()
+
+
+@functools.cache
+def _public_root_names() -> frozenset[x509.Name]:
+    with warnings.catch_warnings(action="ignore", category=CryptographyDeprecationWarning):  # some roots are old
+        roots = ssl.create_default_context().get_ca_certs(binary_form=True)
+        return frozenset(x509.load_der_x509_certificate(root).subject for root in roots)
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (UnsupportedAlgorithm, TypeError, ValueError):  # the names differ, or only OpenSSL can check the signature
+        return issuer.subject == certificate.issuer
+    return True
+
+
+def _try_handshake(server_context: ssl.SSLContext, *, anchor: x509.Certificate) -> None:
+    """Connect in memory with a client that trusts ``anchor`` and ignores dates. Raises InvalidField if that fails."""
+    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client_context.check_hostname = False
+    client_context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _VERIFY_NO_CHECK_TIME
+    client_context.load_verify_locations(cadata=anchor.public_bytes(Encoding.DER))
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = client_context.wrap_bio(to_client, to_server)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    try:
+        for side in (client, server) * _HANDSHAKE_ROUND_TRIPS:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLCertVerificationError as error:
+        remedy = "have the certificate issued again, for the use by a TLS server"
+        raise InvalidField(f"fails a test connection: {error.verify_message}", field="tls.crt", remedy=remedy) from None
+    except ssl.SSLError as error:
+        raise InvalidField(f"fails a test connection ({error.reason})", field="tls.key", remedy=_KEY_TYPES) from None
 
 
 def _extract_pem(data: bytes, label: str, *, field: str, remedy: str) -> str:
@@ -94,19 +187,46 @@ def _extract_pem(data: bytes, label: str, *, field: str, remedy: str) -> str:
 
 @functools.lru_cache(maxsize=256)
 def describe_certificate(chain: str) -> CertificateFacts:
-    """Describe the first certificate of a PEM chain. Raises InvalidField if the chain is damaged."""
+    """Describe the certificate of a PEM chain. Raises InvalidField if the chain is damaged."""
     try:
-        leaf = x509.load_pem_x509_certificates(chain.encode())[0]
+        path = _find_path(x509.load_pem_x509_certificates(chain.encode()))
+        leaf, key = path[0], path[0].public_key()
         alternatives = [item.value for item in leaf.extensions if isinstance(item.value, x509.SubjectAlternativeName)]
-    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except (
+        ValueError,
+        UnsupportedAlgorithm,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ):
         raise InvalidField("contains a damaged certificate", field="tls.crt", remedy=_CHAIN_REMEDY) from None
     names = (name for item in alternatives for name in item if isinstance(name, x509.DNSName | x509.IPAddress))
+    begins_last = max(path, key=lambda certificate: certificate.not_valid_before_utc)
+    ends_first = min(path, key=lambda certificate: certificate.not_valid_after_utc)
+
+    def name_of(certificate: x509.Certificate) -> str:
+        return (
+            "the TLS certificate"
+            if certificate is leaf
+            else f"the CA certificate {certificate.subject.rfc4514_string()}"
+        )
+
+    is_common_curve = isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1)
     return CertificateFacts(
-        not_before_ms=int(leaf.not_valid_before_utc.timestamp()) * 1000,
-        not_after_ms=int(leaf.not_valid_after_utc.timestamp()) * 1000,
+        not_before_ms=_validity_ms(begins_last)[0],
+        not_after_ms=_validity_ms(ends_first)[1],
+        warn_from_ms=min(end - min(EXPIRY_WARNING_MS, (end - start) // 4) for start, end in map(_validity_ms, path)),
+        begins_last=name_of(begins_last),
+        ends_first=name_of(ends_first),
         fingerprint=leaf.fingerprint(hashes.SHA256()).hex(),
         names=tuple(str(name.value) for name in names),
+        works_in_browsers=is_common_curve or isinstance(key, rsa.RSAPublicKey),
     )
+
+
+def _validity_ms(certificate: x509.Certificate) -> tuple[int, int]:
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return int(start.timestamp()) * 1000, int(end.timestamp()) * 1000
 
 
 def create_server_context(certificate: ServerCertificate) -> ssl.SSLContext:
@@ -122,8 +242,7 @@ def create_server_context(certificate: ServerCertificate) -> ssl.SSLContext:
         if "MISMATCH" in reason or reason == "NO_CERTIFICATE_ASSIGNED":
             remedy = "provide the matching key, and put the server's own certificate first in tls.crt"
             raise InvalidField("does not belong to the certificate", field="tls.key", remedy=remedy) from None
-        remedy = "use an intact RSA key of at least 2048 bits, or an ECDSA key"
-        raise InvalidField(f"is rejected by OpenSSL ({reason})", field="tls.key", remedy=remedy) from None
+        raise InvalidField(f"is rejected by OpenSSL ({reason})", field="tls.key", remedy=_KEY_TYPES) from None
     return context
 
 

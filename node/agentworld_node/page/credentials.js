@@ -76,7 +76,9 @@ export function resolveCa(ca) {
  */
 export function fetchWithCa(url, ca, { method, headers, body, signal }) {
   return new Promise((resolve, reject) => {
-    const options = { method, headers, signal, ca, rejectUnauthorized: true, timeout: SOCKET_IDLE_TIMEOUT_MS };
+    // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
+    const trust = { ca, rejectUnauthorized: true, allowPartialTrustChain: true };
+    const options = { method, headers, signal, ...trust, timeout: SOCKET_IDLE_TIMEOUT_MS };
     const outgoing = builtinModule("node:https", "ca").request(url, options);
     outgoing.on("error", reject).on("timeout", () => outgoing.destroy(new Error("the connection timed out")));
     outgoing.on("response", (incoming) => {

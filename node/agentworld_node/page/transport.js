@@ -92,6 +92,7 @@ async function send(url, token, ca, options) {
 function describeConnectionFailure({ code, message }) {
   if (!CERTIFICATE_ERROR_CODES.test(code)) return new GatewayError("the gateway is not responding");
   let remedy = "set AGENTWORLD_CA_FILE or the option ca to the certificate of the CA that signed it";
+  if (code === "UNABLE_TO_GET_ISSUER_CERT") remedy = "add the root CA to AGENTWORLD_CA_FILE or the option ca";
   if (code === "ERR_TLS_CERT_ALTNAME_INVALID") remedy = "use a host name that the certificate lists";
   if (/EXPIRED|NOT_YET_VALID/.test(code)) remedy = "check this machine's clock, or have the certificate renewed";
   return new GatewayError(`the gateway's certificate is not trusted: ${message}; ${remedy}`, { retryable: false });

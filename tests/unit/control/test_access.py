@@ -7,7 +7,11 @@ import secrets
 from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509 import load_pem_x509_certificate as load_pem
 
+from agentworld_client.util import certificates
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.access import AccessInputs, AccessPlan, plan_access
 from agentworld_control.access_status import access_conditions, access_status
@@ -233,6 +237,52 @@ def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store:
         tls = store.apply(tls=True).policy.tls
         assert tls is not None
         assert (tls.chain, bool(tls.problem), store.reasons()[1]) == (good.chain, reason != "AsExpected", reason)
+
+
+def with_chain(certificate: ServerCertificate, *issuers: str) -> ServerCertificate:
+    return ServerCertificate(chain=certificate.chain + "".join(issuers), private_key=certificate.private_key)
+
+
+def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate(store: Store) -> None:
+    root = Authority()
+    current, expired, future = Authority(root), Authority(root, to_day=-1), Authority(root, from_day=1)
+    good = with_chain(current.issue(), current.pem)
+    for certificate, reason, cause in [
+        (good, "AsExpected", ""),
+        (with_chain(expired.issue(), expired.pem), "Expired", "CA certificate CN="),
+        (with_chain(future.issue(), future.pem), "NotYetValid", "CA certificate CN="),
+        (with_chain(Authority(root).issue(), current.pem), "CertificateUnusable", "lacks the CA certificate"),
+        (current.issue(), "CertificateUnusable", "lacks the CA certificate"),
+        (root.issue(curve=ec.SECP256K1), "CertificateUnusable", "test connection"),
+        (root.issue(usage=x509.OID_CLIENT_AUTH), "CertificateUnusable", "purpose"),
+    ]:
+        store.set_certificate(certificate)
+        tls = store.apply(tls=True).policy.tls
+        assert (tls.chain, store.reasons()[1]) == (good.chain, reason)
+        assert cause in tls.problem
+
+
+def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store: Store, monkeypatch) -> None:
+    root, former_root = Authority(), Authority()
+    current = Authority(root)
+    monkeypatch.setattr(certificates, "_public_root_names", lambda: {load_pem(root.pem.encode()).subject})
+    for unneeded in (current.certify(root, to_day=-1), root.certify(former_root, to_day=-1), Authority(to_day=-1).pem):
+        store.set_certificate(with_chain(current.issue(), unneeded, current.pem))
+        store.apply(tls=True)
+        assert store.reasons()[1] == "AsExpected"
+
+
+def test_an_intermediate_that_expires_soon_is_a_warning(store: Store) -> None:
+    expiring = Authority(Authority(), to_day=1)
+    store.set_certificate(with_chain(expiring.issue(), expiring.pem))
+    condition = access_conditions(store.spec, store.apply(tls=True), {}, now_ms=store.now_ms)[1]
+    assert (condition.reason, "CA certificate CN=" in condition.message) == ("ExpiringSoon", True)
+
+
+def test_the_condition_mentions_a_key_that_browsers_do_not_accept(store: Store) -> None:
+    store.set_certificate(Authority().issue(curve=ec.SECP521R1))
+    condition = access_conditions(store.spec, store.apply(tls=True), {}, now_ms=store.now_ms)[1]
+    assert (condition.reason, "browsers" in condition.message) == ("AsExpected", True)
 
 
 def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_policy(store: Store) -> None:

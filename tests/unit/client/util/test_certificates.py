@@ -8,7 +8,7 @@ import textwrap
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from agentworld_client.util.certificates import CertificateFacts, describe_certificate, parse_certificate
+from agentworld_client.util.certificates import describe_certificate, parse_certificate
 from agentworld_core.errors import InvalidField
 from tests.authority import Authority
 
@@ -77,13 +77,13 @@ def test_an_unusable_file_is_named_without_its_content(case):
     [
         (90, -1, "NotYetValid"),
         (90, 75, None),
-        (90, 76, "ExpiringSoon"),
-        (90, 90, "Expired"),
+        (90, 76.1, "ExpiringSoon"),
+        (90, 90.1, "Expired"),
         (1, 2 / 3, None),  # cert-manager renews at this age
-        (1, 0.75, "ExpiringSoon"),
+        (1, 0.76, "ExpiringSoon"),
     ],
 )
 def test_the_problem_at_each_age(lifetime_days, age_days, reason):
-    facts = CertificateFacts(not_before_ms=0, not_after_ms=lifetime_days * DAY_MS, fingerprint="", names=())
-    problem = facts.problem(int(age_days * DAY_MS))
+    facts = describe_certificate(AUTHORITY.issue(from_day=0, to_day=lifetime_days).chain)
+    problem = facts.problem(facts.not_before_ms + int(age_days * DAY_MS))
     assert (problem and problem[0]) == reason
