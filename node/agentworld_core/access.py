@@ -249,6 +249,15 @@ class Client:
     """Whether a proxy has limited the role, as ``agentworld share`` does for the holders of its links."""
 
 
+def parse_bearer_token(authorization: str) -> str | None:
+    """Return the token in the value of an Authorization header, or None if it has another scheme.
+
+    Another scheme is not an error, because a proxy with basic authentication passes its own credentials on.
+    """
+    scheme, _, token = authorization.partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else None
+
+
 def authenticate(policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool, now_ms: int) -> Client:
     """Return the client that presents ``token``, which is None for a request without one.
 

@@ -192,7 +192,7 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
     """
     app = build_app(controller, requests)
     # By default aiohttp keeps an idle connection open for an hour.
-    runner = web.AppRunner(app, access_log=None, keepalive_timeout=75)
+    runner = web.AppRunner(app, auto_decompress=False, access_log=None, keepalive_timeout=75)
     await runner.setup()
     try:
         await web.TCPSite(runner, port=settings.http_port).start()

@@ -10,9 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import hmac
-import json
 import logging
-import re
 import socket
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
@@ -29,10 +27,11 @@ from mcp.server.lowlevel import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
-from mcp.types import INVALID_REQUEST, CallToolResult, ListToolsResult, TextContent, Tool, ToolAnnotations
+from mcp.types import CallToolResult, ListToolsResult, TextContent, Tool, ToolAnnotations
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
+from agentworld_client.mcp.http_guard import HttpGuard
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, Player
 from agentworld_client.mcp.quoting import quoted_in_full
 from agentworld_client.mcp.token_directory import TokenDirectory
@@ -197,11 +196,8 @@ class WorldServer(Server[Any]):
                 if session is not None:
                     self._start(session.send_tool_list_changed())
 
-    def _authenticate(self, authorization: str, tokens: TokenDirectory | None = None) -> AuthenticatedUser | None:
-        """Return the agent whose current token is in an Authorization header, or None."""
-        scheme, _, token = authorization.partition(" ")
-        if scheme.lower() != "bearer":
-            return None
+    def _authenticate(self, token: str, tokens: TokenDirectory | None) -> AuthenticatedUser | None:
+        """Return the agent that currently has a token, or None."""
         agent = self._find_agent(token) if tokens is None else tokens.find_agent(token, now_ms=monotonic_ms())
         if agent is None:
             return None
@@ -329,23 +325,9 @@ class WorldServer(Server[Any]):
             json_response=True, json_cancel_on_disconnect=True, max_request_body_size=2**17, transport_security=security
         )
         source = "printed by `agentworld mcp`" if tokens is None else "from the server's --tokens directory"
-
-        async def authenticated_app(scope: Any, receive: Any, send: Any) -> None:
-            if scope["path"] == "/healthz":  # The kubelet sends no token, and the pod's address as the host.
-                await _send_json(send, 200, {"serving": True})
-                return
-            headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
-            host = re.sub(r":\d+$", "", headers.get(b"host", "")).lower()
-            user = self._authenticate(headers.get(b"authorization", ""), tokens)
-            if user is None:
-                await _refuse(send, 401, f"send the header `Authorization: Bearer TOKEN`, with a token {source}")
-            elif host not in hosts:
-                await _refuse(send, 421, f"the host {host!r} is not allowed; pass it to `agentworld mcp --allow-host`")
-            else:
-                await app({**scope, "user": user}, receive, send)  # the SDK binds each session to its user
-
+        guard = HttpGuard(app, lambda token: self._authenticate(token, tokens), hosts=hosts, token_source=source)
         # A client loses its call if it reuses a connection just as the server closes it, so the keep-alive is long.
-        config = uvicorn.Config(authenticated_app, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
+        config = uvicorn.Config(guard, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
         server = _HttpServer(config)
         async with self.session_manager.run():
             try:
@@ -363,20 +345,6 @@ class WorldServer(Server[Any]):
 class _HttpServer(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
         return nullcontext()  # the program handles signals, because it must seal transcripts
-
-
-async def _refuse(send: Any, status: int, message: str) -> None:
-    """Answer an HTTP request with a JSON-RPC error, because clients show no other text."""
-    error = {"code": INVALID_REQUEST, "message": message}
-    await _send_json(send, status, {"jsonrpc": "2.0", "id": None, "error": error})
-
-
-async def _send_json(send: Any, status: int, body: dict[str, Any]) -> None:
-    headers = [(b"content-type", b"application/json")]
-    if status == 401:
-        headers.append((b"www-authenticate", b"Bearer"))
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": json.dumps(body).encode()})
 
 
 def listen(port: int, *, field: str = "http", host: str = "127.0.0.1") -> socket.socket:

@@ -38,19 +38,19 @@ LARGE_BYTES = 1024 * 1024
 class _Buffer:
     """Response data that one or more connections have yet to send.
 
-    Its size counts only once toward the memory budget, against the client address that retained it first.
+    Its size counts only once toward the memory budget, against the client that retained it first.
     """
 
     data: bytes
-    address: str
+    owner: str
     references: int = 0
 
 
 class Account:
-    """The memory that one connection holds, charged to the server's budget."""
+    """The memory that one connection holds, charged to the server's budget and to the share of ``owner``."""
 
-    def __init__(self, budget: MemoryBudget, *, address: str, disconnect: Callable[[], None]):
-        self.address = address
+    def __init__(self, budget: MemoryBudget, *, owner: str, disconnect: Callable[[], None]):
+        self.owner = owner
         self.disconnect = disconnect
         self.waits_for_client = True
         self.progress_at = self.holding_since = time.monotonic()
@@ -69,6 +69,13 @@ class Account:
         """Return whether the server has waited too long for the client to read or send."""
         return self.waits_for_client and now - self.progress_at >= STALL_SECONDS
 
+    def transfer(self, owner: str) -> None:
+        """Move the connection's charges to the share of another client, as when a proxy reuses the connection."""
+        if owner != self.owner:
+            self._budget.add(self.owner, -self.charged_bytes)
+            self._budget.add(owner, self.charged_bytes)
+            self.owner = owner
+
     def charge(self, purpose: str, size: int) -> None:
         """Set the number of bytes that this connection holds for one purpose, replacing the previous number.
 
@@ -81,14 +88,14 @@ class Account:
         previous_bytes = self.charged_bytes
         self.charged_bytes = max(0, sum(self._sizes.values()) - FREE_BYTES)
         if self.charged_bytes != previous_bytes:
-            self._budget.add(self.address, self.charged_bytes - previous_bytes)
+            self._budget.add(self.owner, self.charged_bytes - previous_bytes)
             self._update()
 
     def retain(self, data: bytes) -> None:
         """Charge response data until it is released. This may close connections, including this one."""
         if not self._is_closed:
             self._buffers.append(data)
-            self._budget.add_reference(data, self.address)
+            self._budget.add_reference(data, self.owner)
             self._update()
 
     def try_retain(self, data: bytes) -> bool:
@@ -116,7 +123,7 @@ class Account:
     def close(self) -> None:
         """Release everything, and ignore later charges."""
         self._is_closed = True
-        self._budget.add(self.address, -self.charged_bytes)
+        self._budget.add(self.owner, -self.charged_bytes)
         self.charged_bytes = 0
         self.release(len(self._buffers))
 
@@ -143,27 +150,27 @@ class MemoryBudget:
         self.holders: set[Account] = set()
         # The memory of a closed connection is freed only in a later iteration of the event loop.
         self._closing_bytes = 0
-        self._bytes_by_address = Counter[str]()
+        self._bytes_by_owner = Counter[str]()
         self._buffers: dict[int, _Buffer] = {}
         self._large_sizes: list[int] = []
         self._room_queue = asyncio.Lock()
 
-    def add(self, address: str, size: int) -> None:
-        """Add a positive or negative number of bytes to the total and to a client address's share."""
+    def add(self, owner: str, size: int) -> None:
+        """Add a positive or negative number of bytes to the total and to a client's share."""
         self.total_bytes += size
-        self._bytes_by_address[address] += size
-        if not self._bytes_by_address[address]:
-            del self._bytes_by_address[address]
+        self._bytes_by_owner[owner] += size
+        if not self._bytes_by_owner[owner]:
+            del self._bytes_by_owner[owner]
 
     def holds(self, data: bytes) -> bool:
         """Return whether any connection has retained this buffer, compared by identity."""
         return id(data) in self._buffers
 
-    def add_reference(self, data: bytes, address: str) -> None:
+    def add_reference(self, data: bytes, owner: str) -> None:
         """Charge a buffer, unless another connection holds it already."""
         if not self.holds(data):
-            self._buffers[id(data)] = _Buffer(data=data, address=address)
-            self.add(address, len(data))
+            self._buffers[id(data)] = _Buffer(data=data, owner=owner)
+            self.add(owner, len(data))
             if len(data) > LARGE_BYTES:
                 self._large_sizes.append(len(data))
         self._buffers[id(data)].references += 1
@@ -174,45 +181,45 @@ class MemoryBudget:
         buffer.references -= 1
         if not buffer.references:
             del self._buffers[id(data)]
-            self.add(buffer.address, -len(data))
+            self.add(buffer.owner, -len(data))
             if len(data) > LARGE_BYTES:
                 self._large_sizes.remove(len(data))
 
-    def has_room(self, address: str | None = None) -> bool:
+    def has_room(self, owner: str | None = None) -> bool:
         """Return whether the server's connections together hold less memory than the budget allows.
 
-        With an ``address``, return instead whether that client holds less than half of the budget. The largest single
+        With an ``owner``, return instead whether that client holds less than half of the budget. The largest single
         response is not counted, so that a response that exceeds the whole budget can still be sent.
         """
-        if address is None:
+        if owner is None:
             return self._without_largest(self.total_bytes) < BUDGET_BYTES
-        return self._without_largest(self._bytes_by_address[address]) < BUDGET_BYTES // 2
+        return self._without_largest(self._bytes_by_owner[owner]) < BUDGET_BYTES // 2
 
     def is_exhausted(self) -> bool:
         """Return whether evicted connections still hold so much memory that no large input can be accepted now."""
         return self._closing_bytes > OVERDRAFT_BYTES
 
-    async def make_room(self, address: str | None = None) -> None:
+    async def make_room(self, owner: str | None = None) -> None:
         """Wait until ``has_room`` is true, and meanwhile close connections that stall or hold memory for too long."""
-        if address is not None:
-            await self._evict_until_room(address)
+        if owner is not None:
+            await self._evict_until_room(owner)
             return
         # First come, first served. Otherwise a flood of request bodies would take the room before any response.
         async with self._room_queue:
             await self._evict_until_room(None)
 
-    async def _evict_until_room(self, address: str | None) -> None:
-        while not self.has_room(address):
+    async def _evict_until_room(self, owner: str | None) -> None:
+        while not self.has_room(owner):
             now = time.monotonic()
             overdue = [
                 account
                 for account in self.holders
-                if address in (None, account.address)
+                if owner in (None, account.owner)
                 and (account.is_stalled(now) or now - account.holding_since >= HOLD_SECONDS)
             ]
-            self._evict(overdue, until=lambda: self.has_room(address))
+            self._evict(overdue, until=lambda: self.has_room(owner))
             # We also yield after an eviction, so that the memory is freed before the caller allocates more.
-            await asyncio.sleep(0 if self.has_room(address) else POLL_SECONDS)
+            await asyncio.sleep(0 if self.has_room(owner) else POLL_SECONDS)
 
     def enforce_hard_limit(self) -> None:
         """Close connections until the budget has room, if the total is above the hard limit."""

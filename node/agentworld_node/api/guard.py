@@ -13,7 +13,15 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client.util.clock import unix_ms
-from agentworld_core.access import ROLE_LIMIT_HEADER, Client, Role, authenticate, authorize, limit_role
+from agentworld_core.access import (
+    ROLE_LIMIT_HEADER,
+    Client,
+    Role,
+    authenticate,
+    authorize,
+    limit_role,
+    parse_bearer_token,
+)
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_node.access_file import AccessFile
@@ -59,14 +67,16 @@ class Guard:
     async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Run the handler if the request is allowed, and otherwise raise the reason."""
         connection = connection_of(request)
-        connection.client = None
+        client = None
         try:
             attempt = self._describe(request, connection)
-            connection.client = self._identify(attempt)
-            authorize(connection.client, attempt.required)
+            client = self._identify(attempt)
+            authorize(client, attempt.required)
         except AgentWorldError as error:
             self._metrics.count("agentworld_http_denied_total", code=error.code)
             raise
+        finally:
+            connection.identify(client)
         connections = self._in_progress.setdefault(attempt, set())
         connections.add(connection)
         try:
@@ -86,7 +96,10 @@ class Guard:
             if not client.is_guest:
                 # HTTP allows a challenge on any response that a credential might change. The web UI then offers to sign
                 # in, which would be useless for the holder of a share link.
-                response.headers.setdefault("WWW-Authenticate", 'Bearer realm="agent-world"')
+                required = self._roles.get(request.match_info.handler, Role.NONE)
+                lacks_role = response.status == 403 and not client.role.includes(required)
+                detail = ', error="insufficient_scope"' if lacks_role else ""
+                response.headers.setdefault("WWW-Authenticate", f'Bearer realm="agent-world"{detail}')
 
     async def end_revoked_requests(self) -> None:
         """Disconnect, until canceled, the requests in progress that the current policy no longer allows."""
@@ -108,11 +121,9 @@ class Guard:
         limit = request.headers.get(ROLE_LIMIT_HEADER)
         if limit is not None and limit not in _ROLE_LIMITS:
             raise InvalidField(f"must be {' or '.join(_ROLE_LIMITS)}", field=ROLE_LIMIT_HEADER)
-        # Other schemes are ignored, because a proxy with basic authentication passes its own credentials on.
-        scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         return _Attempt(
             required=required,
-            token=token.strip() if scheme.lower() == "bearer" else None,
+            token=parse_bearer_token(request.headers.get("Authorization", "")),
             role_limit=_ROLE_LIMITS[limit] if limit else None,
             is_internal_port=connection.is_internal,
             is_encrypted=request.get_extra_info("ssl_object") is not None,

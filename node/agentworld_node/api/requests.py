@@ -25,14 +25,12 @@ from agentworld_core.errors import (
 )
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, ActionEnvelope, Actions
 from agentworld_core.text_input import parse_json
-from agentworld_node.api.limits import (
-    MAX_BODY_BYTES,
-)
+from agentworld_node.api.bodies import UnsupportedMediaType
+from agentworld_node.api.limits import MAX_BODY_BYTES
 
 JSON = "application/json"
 # Smaller responses are not worth compressing.
 MIN_COMPRESSED_BYTES = 1024
-_ENCODINGS = ("", "identity", "gzip", "deflate")
 _T = TypeVar("_T")
 
 
@@ -102,13 +100,8 @@ async def compressed_json_response(request: web.Request, body: bytes) -> web.Res
 def check_media_type(request: web.Request, media_types: Collection[str]) -> str:
     """Return the media type of the request body.
 
-    Raises UnsupportedMediaType if it is not one of ``media_types``, or if the Content-Encoding is not supported.
+    Raises UnsupportedMediaType if it is not one of ``media_types``.
     """
-    encoding = request.headers.get("Content-Encoding", "").lower()
-    if encoding not in _ENCODINGS:
-        raise UnsupportedMediaType(
-            "is not supported", field="Content-Encoding", value=encoding, remedy="use gzip, deflate or no encoding"
-        )
     # If the header is missing, aiohttp reports application/octet-stream, which is rejected like any other type.
     if request.content_type not in media_types:
         raise UnsupportedMediaType(
@@ -229,12 +222,6 @@ log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class UnsupportedMediaType(Unsupported):
-    """The Content-Type or Content-Encoding of a request is not supported."""
-
-    http_status = 415
-
-
 @web.middleware
 async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert a handler's exceptions to JSON error responses.
@@ -253,10 +240,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
     except web.HTTPException as error:
         return _convert_aiohttp_error(request, error)
     except web.RequestPayloadError:
-        encoding = request.headers.get("Content-Encoding")
-        return _error_response(
-            InvalidField("is incomplete or does not match the request headers", field="body", value=encoding)
-        )
+        return _error_response(InvalidField("is incomplete or does not match the request headers", field="body"))
     except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
         raise
     except Exception:

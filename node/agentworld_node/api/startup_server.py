@@ -76,7 +76,9 @@ class StartupServer:
         app = web.Application(middlewares=[errors_as_json])
         probes = [web.get("/livez", self._livez), web.get("/readyz", self._readyz)]
         app.add_routes([*probes, web.route("*", "/{path:.*}", self._refuse)])
-        runner = web.AppRunner(app, access_log=None, logger=create_server_logger(), shutdown_timeout=0.5)
+        runner = web.AppRunner(
+            app, auto_decompress=False, access_log=None, logger=create_server_logger(), shutdown_timeout=0.5
+        )
         await runner.setup()
         try:
             for host in hosts_to_listen_on(self._config.http_host):

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agentworld_client.credentials import Endpoint
 from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_node.api.bodies import read_body
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
 from agentworld_node.supervisor.desired import ApplyResult
@@ -79,7 +80,9 @@ class ControlServer:
             ]
         )
         app.on_response_prepare.append(self._add_cors_header)
-        self._runner = web.AppRunner(app, access_log=None, logger=create_server_logger(), shutdown_timeout=2)
+        self._runner = web.AppRunner(
+            app, auto_decompress=False, access_log=None, logger=create_server_logger(), shutdown_timeout=2
+        )
         await self._runner.setup()
         await web.TCPSite(self._runner, LOOPBACK, 0).start()
         return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
@@ -120,7 +123,7 @@ class ControlServer:
             response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
 
     async def _handle_time(self, request: web.Request) -> web.Response:
-        body = parse_json_body(await request.read())
+        body = parse_json_body(await read_body(request))
         if body and self._supervisor.state.party:
             raise InvalidField(
                 "time control is not available in a shared world",
@@ -132,14 +135,14 @@ class ControlServer:
         return web.json_response(dataclasses.asdict(self._supervisor.state))
 
     async def _handle_apply(self, request: web.Request) -> web.Response:
-        documents, flags = _parse_apply_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
+        documents, flags = _parse_apply_request(parse_json_body(await read_body(request), max_containers=MAX_VALUES))
         manifest_set = parse_documents(documents)
         applied = self._supervisor.apply(manifest_set.manifests, **flags)
         return web.json_response(dataclasses.asdict(applied) | {"notices": [*manifest_set.notices, *applied.notices]})
 
     async def _handle_share(self, request: web.Request) -> web.Response:
         body, field_types = (
-            parse_json_body(await request.read()),
+            parse_json_body(await read_body(request)),
             {name: type(item) for name, item in vars(ShareRequest()).items()},
         )
         if not isinstance(body, dict) or any(type(item) is not field_types.get(name) for name, item in body.items()):

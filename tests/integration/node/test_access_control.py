@@ -155,7 +155,8 @@ class TestTokens:
         error = json.loads(body)["error"]
         assert (error["code"], error["reason"], error["retryable"]) == ("unauthenticated", "missing_token", False)
         assert "Read or Submit" in error["message"]
-        _, body = await node.request("POST", f"{node.url}/v1/actions", AUDITORS)
+        response, body = await node.request("POST", f"{node.url}/v1/actions", AUDITORS)
+        assert response.headers["WWW-Authenticate"] == 'Bearer realm="agent-world", error="insufficient_scope"'
         error = json.loads(body)["error"]
         assert (error["code"], error["reason"]) == ("unauthorized", "insufficient_role")
         assert re.search("Submit.*auditors.*Read", error["message"])

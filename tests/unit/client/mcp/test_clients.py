@@ -24,6 +24,7 @@ from agentworld_core.ordering.rate import RateLimit
 from tests.unit.client.mcp.test_server import TOWN, checked, playing
 from tests.unit.client.mcp.tool_subset import assert_portable
 from tests.unit.node.running import PATIENCE
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 
@@ -247,6 +248,40 @@ async def test_a_session_belongs_to_the_token_that_opened_it():
         _, session = await request(server.tokens["ada"])
         assert (await request(server.tokens["bob"], "DELETE", session))[0] == 404
         assert (await request(server.tokens["ada"], "DELETE", session))[0] == 200
+
+
+@pytest.mark.slow
+async def test_a_renewal_ends_the_open_calls_and_streams_of_the_old_token(tmp_path, monkeypatch):
+    from agentworld_client.mcp.tokens import renew_token
+
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    world = World()
+    async with over_http(world) as (server, request, ada):
+        token = server.tokens["ada"]
+        headers = {"Authorization": f"Bearer {token}", "Mcp-Session-Id": (await request(token))[1]}
+        async with aiohttp.ClientSession(headers=headers | {"Accept": "application/json, text/event-stream"}) as http:
+            (await http.post(server.url, json={"jsonrpc": "2.0", "method": "notifications/initialized"})).close()
+            stream = await http.get(server.url)
+            params = {"name": "wait", "arguments": {"seconds": 45, "involving_me": True}}
+            call = {"jsonrpc": "2.0", "id": 2, "method": "tools/call", "params": params}
+            waiting = asyncio.ensure_future(http.post(server.url, json=call))
+            await eventually(lambda: server._watch.waiting)
+            renew_token(ada)
+            world.agent("cy").act("message.send", to="ada", body="a secret")
+            async with asyncio.timeout(PATIENCE):
+                answer = await waiting
+                assert (stream.status, answer.status) == (200, 401)
+                assert "a secret" not in await answer.text() + await stream.text()
+
+
+async def test_http_answers_follow_the_rules_for_bearer_tokens():
+    async with over_http(World()) as (server, request, _), aiohttp.ClientSession() as http:
+        assert (await request(f" {server.tokens['ada']}"))[0] == 200
+        async with http.get(server.url.replace("/mcp", "/.well-known/oauth-protected-resource")) as discovery:
+            assert discovery.status == 404
+        for headers, challenge in [({}, "Bearer"), ({"Authorization": "Bearer x"}, 'Bearer error="invalid_token"')]:
+            async with http.post(server.url, headers=headers) as denial:
+                assert denial.headers["WWW-Authenticate"] == challenge
 
 
 async def test_legacy_token_works_until_renewal_and_is_then_rejected_in_forks_too(tmp_path, monkeypatch):

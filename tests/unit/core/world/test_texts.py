@@ -70,6 +70,7 @@ UNHASHED_DEFINITIONS = {
     f"{WORLD}actions.py": {
         "EXAMPLES",
         "PAYLOADS",
+        "_NESTING_REMEDY",
         "_unsupported_kind_remedy",
         "check_actor",
         "check_admission",

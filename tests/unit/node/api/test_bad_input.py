@@ -10,6 +10,7 @@ import json
 import logging
 import random
 import re
+import zlib
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -20,6 +21,8 @@ from aiohttp.test_utils import make_mocked_request
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions, Directory
+from agentworld_core.world.actions import parse_payload
+from agentworld_core.world.errors import ActionRefused
 from agentworld_node.api.openapi import openapi_document
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.api.server import OPERATIONS
@@ -229,6 +232,52 @@ async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port: i
         status, answer = await raw(port, post(path, bomb, Content_Encoding="gzip"))
         error = refusal(status, answer)
         assert (status, error["code"], error["field"]) == (413, "too_large", "body")
+
+
+SPACED_JSON = b'{"actions": []' + b" " * 100_000 + b"}"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "body", "status"),
+    [
+        pytest.param("GZIP", gzip.compress(SPACED_JSON), 200, id="gzip"),
+        pytest.param("gzip", gzip.compress(SPACED_JSON[:9]) + gzip.compress(SPACED_JSON[9:]), 200, id="two members"),
+        pytest.param("deflate", zlib.compress(SPACED_JSON), 200, id="deflate"),
+        pytest.param("deflate", zlib.compress(SPACED_JSON, wbits=-15), 200, id="deflate without a header"),
+        pytest.param("identity", SPACED_JSON, 200, id="identity"),
+        pytest.param("gzip", gzip.compress(SPACED_JSON)[:-4], 400, id="truncated"),
+        pytest.param("gzip", gzip.compress(SPACED_JSON) + gzip.compress(b"") * 2000, 400, id="endless members"),
+    ],
+)
+async def test_compressed_bodies_are_read_as_clients_write_them(port: int, encoding, body, status) -> None:
+    assert (await raw(port, post("/v1/actions", body, kind=JSON, Content_Encoding=encoding)))[0] == status
+
+
+@pytest.mark.parametrize("path", ["/v1/missing", "/v1/actions?wait=never"])
+async def test_the_body_of_a_refused_request_is_not_decompressed(port: int, path: str) -> None:
+    """A decompressor would fail on this body, and end the connection before the second request."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(post(path, b"not gzip", Content_Encoding="gzip") + get("/livez", Connection="close"))
+    async with asyncio.timeout(PATIENCE):
+        answers = await reader.read()
+    writer.close()
+    assert answers.endswith(b"ok\n")
+
+
+async def test_a_header_that_is_too_long_gets_a_json_error_that_does_not_quote_it(port: int) -> None:
+    status, body = await raw(port, get("/v1/head", Cookie="secret" * 2000))
+    assert "cookies" in refusal(status, body)["remedy"]
+    assert b"secret" not in body
+
+
+@pytest.mark.parametrize("levels", [16, 17, 30])
+async def test_a_payload_that_is_nested_too_deep_is_told_the_limit(levels: int) -> None:
+    payload = b"\xa1\x61a" * levels + b"\x00"
+    action = dataclasses.replace(agent("ada").act("lake.fish", {}), payload_cbor=payload)
+    with pytest.raises(ActionRefused) as refused:
+        parse_payload(action, custom=True)
+    assert "15 levels" in refused.value.remedy
+    assert parse_payload(dataclasses.replace(action, payload_cbor=payload[-46:]), custom=True)
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 
 from agentworld_client.credentials import Endpoint
+from agentworld_core.access import Client, Role
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
-from agentworld_node.api import budget, connections
+from agentworld_node.api import budget, connections, guard
 from agentworld_node.ledger import ledger
 from agentworld_node.supervisor.share_proxy import ShareProxy
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
@@ -208,6 +209,22 @@ async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
     await read_until(await clients.send(get("/v1/blocks")), b"200 OK")
     assert (await http.get("/v1/description"))[0] == 200
     assert 'agentworld_http_evicted_total{limit="memory"} 1' in node.node.metrics.page()
+
+
+async def test_tokens_behind_one_proxy_have_separate_shares_of_the_budget(
+    http: Http, node: RunningNode, clients: Clients, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await commit_objects(http)
+    monkeypatch.setattr(guard, "authenticate", lambda _, token, **__: Client(role=Role.READ, token_name=token))
+    monkeypatch.setattr(budget, "STALL_SECONDS", 10 * PATIENCE)
+    monkeypatch.setattr(budget, "HOLD_SECONDS", 10 * PATIENCE)
+    monkeypatch.setattr(connections, "TURN_SECONDS", 0.2)
+    await read_until(await clients.send(get("/v1/blocks", "Authorization: Bearer greedy\r\n")), b"200 OK")
+    monkeypatch.setattr(budget, "BUDGET_BYTES", node.server.connections.budget.total_bytes * 3 // 2)
+    for token, address, status in [("modest", 1, b"200"), ("greedy", 2, b"200"), ("greedy", 1, b"503")]:
+        request = get("/v1/state?prefix=agent/", f"Authorization: Bearer {token}\r\n")
+        answer = await read_until(await clients.send(request, address=f"127.0.0.{address}"), b"\r\n")
+        assert answer.split()[1] == status
 
 
 async def test_request_that_times_out_waiting_for_the_budget_gets_a_retryable_error(
