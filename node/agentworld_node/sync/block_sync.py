@@ -43,6 +43,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.bucket_fallback import BucketFallback
+from agentworld_node.sync.lag import LagTimer
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 from agentworld_node.sync.presence import Presence
 from agentworld_node.util.aio import sleep_aligned
@@ -58,9 +59,6 @@ MAX_HEAD_BYTES = 128 * 1024
 UNAVAILABLE_BLOCK_REMEDY = (
     "add a peer that stores all blocks. A node without the storage role restarts from a snapshot instead"
 )
-# A node that does not execute blocks learns of them only from announced heads, so it always lags a little. It counts as
-# in sync for this long after it last had all known blocks.
-IN_SYNC_GRACE_SECONDS = 5 * ANNOUNCE_SECONDS
 # A lag of this many blocks is normal while the validators are committing the next block.
 SMALL_LAG = 2
 
@@ -152,7 +150,7 @@ class Synchronizer:
         self._catching_up = False
         self.unavailable_height = 0
         """The height of the next block if the peers have deleted it and none can serve it; 0 otherwise."""
-        self._in_sync_until_ms = 0
+        self._lag = LagTimer()
         self._lost_blocks = True
         self.restored_from_bucket = False
         """Whether blocks were restored from the bucket, which may be missing the latest ones."""
@@ -192,10 +190,12 @@ class Synchronizer:
         """
         return max(self.settings.content.reached, self.ledger.highest_voted_height - 1)
 
-    def behind(self) -> str | None:
+    def behind(self, *, allow_brief_lag: bool = False) -> str | None:
         """Return a message that explains why this node is not in sync, or None if it is in sync as far as it knows.
 
-        A lag of up to two blocks counts as in sync, unless the node is still working through a backlog.
+        A lag of up to two blocks counts as in sync, unless the node is still working through a backlog. With
+        ``allow_brief_lag``, so does any brief lag. A node that does not execute blocks always allows that, because it
+        learns of blocks only from announced heads.
         """
         if self.lost_blocks and self.ledger.height >= self._known_height:
             return "the node is fetching the latest blocks from the bucket"
@@ -205,12 +205,14 @@ class Synchronizer:
                 f"the node has {local_blocks}, but the world had reached height {self._known_height}; waiting for a "
                 "peer that has the missing blocks"
             )
-        if monotonic_ms() < self._in_sync_until_ms:
+        may_lag = allow_brief_lag or self.commit_unexecuted is not None
+        is_stuck = self.unavailable_height > self.ledger.height
+        if may_lag and not is_stuck and self._lag.is_brief(height=self.ledger.height, now_ms=monotonic_ms()):
             return None
         lag = self.network_height - self.ledger.height
         if lag > SMALL_LAG:
             reason = f"{lag} blocks behind"
-            if self.unavailable_height > self.ledger.height:
+            if is_stuck:
                 reason += f", and no peer has block {self.unavailable_height}; {UNAVAILABLE_BLOCK_REMEDY}"
             return reason
         return "catching up" if self._catching_up else None
@@ -241,6 +243,7 @@ class Synchronizer:
         The caller must have seen a commit certificate, or messages from more validators than can be faulty.
         """
         self._decided_height = max(self._decided_height, height)
+        self._lag.record(height, height=self.ledger.height, now_ms=monotonic_ms())
         if height > self.ledger.height:
             self._wake.set()
 
@@ -352,12 +355,8 @@ class Synchronizer:
             while await self._fetch_next_blocks():
                 pass
             self._catching_up = False
-            if (
-                self.commit_unexecuted is not None
-                and self.has_peer_contact
-                and self._decided_height <= self.ledger.height
-            ):
-                self._in_sync_until_ms = monotonic_ms() + int(IN_SYNC_GRACE_SECONDS * 1000)
+            if self.has_peer_contact and self._decided_height <= self.ledger.height:
+                self._lag.has_been_in_sync = True
 
     async def _fetch_next_blocks(self) -> bool:
         """Try once to extend the ledger, and return whether its height has increased.

@@ -29,6 +29,8 @@ from agentworld_node.node import Node, NodeFailed
 from agentworld_node.storage.errors import DataDirLocked, StorageFailed, StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
+from agentworld_node.sync import lag
+from tests.unit.node.conftest import ALONE
 from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import Material, make_genesis, peer_id, registrations
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, get, memory_world
@@ -140,6 +142,19 @@ class TestStartup:
 
 
 class TestReadiness:
+    async def test_a_gateway_stays_ready_while_it_is_briefly_behind(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE)
+        async with memory_world(material) as world:
+            gateway = world.nodes["g0"]
+            await eventually(lambda: gateway.node.not_ready() is None)
+            gateway.node.sync.record_decided(9)
+            assert await get(gateway.url, "/readyz") == (200, "ok\n")
+            assert gateway.node.sync.behind() == "9 blocks behind"
+            monkeypatch.setattr(lag, "MAX_BRIEF_LAG_MS", 0)
+            assert await get(gateway.url, "/readyz") == (503, "9 blocks behind\n")
+
     async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
         async with memory_world(Material(tmp_path), start=False) as world:
             (node,) = await world.start("v0")
