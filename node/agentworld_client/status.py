@@ -241,6 +241,43 @@ def _proposals(value: object) -> tuple[OpenProposal, ...]:
 
 
 @dataclass(frozen=True, kw_only=True)
+class FailingRule:
+    """A place at which calls of a module fail. It omits the error's message, which can quote private state."""
+
+    trigger: str = _json_field(_text)
+    """The cause of the calls: ``beat``, ``event``, ``action`` or ``view``."""
+    code: str = _json_field(_text)
+    """The code of the event ``module.call_failed``, such as ``trap`` or ``out_of_fuel``."""
+    place: str = _json_field(_text)
+    """The file, line and function of a Python rule; empty if they are unknown."""
+    error: str = _json_field(_text)
+    """The type of the exception in a Python rule; empty if there is none."""
+
+    def describe(self) -> str:
+        """Describe the failure, as in ``beats fail with KeyError at File "town.py", line 9, in grow``."""
+        place = f" at {self.place}" if self.place else ""
+        return f"{self.trigger}s fail with {self.error or self.code}{place}"
+
+
+def _failing_rules(value: object) -> tuple[FailingRule, ...]:
+    return tuple(map(_parser_for(FailingRule), _items(value)))
+
+
+@dataclass(frozen=True, kw_only=True)
+class ActiveModule:
+    """The active version of a module, and its rules that have failed and have not been seen to work since."""
+
+    module_id: str = _json_field(_text)
+    version: str = _json_field(_text)
+    since_height: int = _json_field(_number)
+    failing_rules: tuple[FailingRule, ...] = _json_field(_failing_rules)
+
+
+def _modules(value: object) -> tuple[ActiveModule, ...] | None:
+    return tuple(map(_parser_for(ActiveModule), _items(value))) if isinstance(value, list) else None
+
+
+@dataclass(frozen=True, kw_only=True)
 class LastAlert:
     """An unresolved alert: the node that it concerns, its code, and the time when it was last raised."""
 
@@ -380,6 +417,8 @@ class NodeStatus:
     state_limit_bytes: int = _json_field(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
     open_proposals: tuple[OpenProposal, ...] = _json_field(_proposals)
+    modules: tuple[ActiveModule, ...] | None = _json_field(_modules)
+    """The active modules; None if the node does not execute blocks, or runs version 0.2.0 or earlier."""
     evidence: tuple[EvidenceSummary, ...] = _json_field(_evidence)
     alerts: AlertsState = _json_field(_parser_for(AlertsState))
     access_revision: str = _json_field(_text)

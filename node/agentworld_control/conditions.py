@@ -47,6 +47,8 @@ PROGRESSING = "Progressing"
 #: not respond.
 #: MembershipKey (False): The key is unusable, its Secret contains a new key, or its creation, rotation or revocation
 #: has not finished by `status.progressDeadline`, which is five minutes after the operation started.
+#: WorldModule (False): Rules of the active version fail. This does not affect `Ready`. The condition is absent until a
+#: node has reported on that version.
 DEGRADED = "Degraded"
 
 #: World (True): Enough validators can vote to commit a block.
@@ -89,6 +91,13 @@ CERTIFICATE_VALID = "CertificateValid"
 #: World (False): Gateways or observers are reachable from outside the cluster without TLS or without access control.
 #: This is only a warning, and the condition is absent otherwise.
 EXPOSED_UNPROTECTED = "ExposedUnprotected"
+
+#: World (False): Rules of an active module fail. This is only a warning, and the condition is absent otherwise.
+#: Reason: Calls of a module's rules, migrations or view fail. The message names the file, the line and the type of the
+#: exception, but not its text, which can quote private state.
+#: Action: Correct the rules. See docs/operations/monitoring.md.
+#: Event: Warning.
+RULES_FAILING = "RulesFailing"
 
 #: Validator (True): The validator has all blocks.
 IN_SYNC = "InSync"
@@ -472,7 +481,7 @@ DRIFTED = "Drifted"
 #: Action: Create the ConfigMap, or correct `spec.source`.
 SOURCE_MISSING = "SourceMissing"
 
-#: An older WorldModule manages the same module of the same World.
+#: Another WorldModule already manages the same module of the same World.
 #: Action: Delete one of the two. The module stays active.
 #: Event: Warning.
 DUPLICATE_MODULE = "DuplicateModule"
@@ -485,6 +494,12 @@ WORLD_NOT_READY = "WorldNotReady"
 #: Action: Follow the message of the Event on the World.
 #: Event: Warning.
 DEACTIVATION_PENDING = "DeactivationPending"
+
+#: A module is active, but neither a WorldModule nor the genesis declares it. It was published with a command or by
+#: another party, or its WorldModule was lost. `status.undeclaredModules` of the World lists such modules.
+#: Action: If this is not intended, create a WorldModule for the module, or run `agentworld module deactivate`.
+#: Event: Normal.
+MODULE_UNDECLARED = "ModuleUndeclared"
 
 #: Some nodes do not enforce the current certificate, tokens or peer settings yet.
 #: Action: If this persists, check the nodes that the message names, and whether a rolling update is held.

@@ -15,6 +15,7 @@ from typing import Any
 from agentworld_control import conditions as reasons
 from agentworld_control import health_checks
 from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, true, unknown
+from agentworld_control.modules.observed import check_rules
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 
@@ -38,8 +39,9 @@ _OPTIONAL_HEALTHY_STATUS = {
     reasons.ACCESS_APPLIED: TRUE,
     reasons.CERTIFICATE_VALID: TRUE,
     reasons.EXPOSED_UNPROTECTED: FALSE,
+    reasons.RULES_FAILING: FALSE,
 }
-"""The healthy status of the condition types that only a protected or an exposed World has."""
+"""The healthy status of the condition types that only some Worlds have, such as protected or exposed ones."""
 
 
 def is_expected(condition: Mapping[str, Any]) -> bool:
@@ -157,6 +159,7 @@ def evaluate_health(
         *health_checks.check_moving(now),
         *health_checks.check_alerts(now, before),
         *health_checks.check_reachability(now),
+        *check_rules(now.statuses, before),
     ]
 
 
@@ -196,4 +199,7 @@ def merge_findings(found: Sequence[Condition]) -> list[Condition]:
             ]
             first = dataclasses.replace(first, message=". Also ".join([first.message, *other_messages]))
         result.append(first)
-    return sorted(result, key=lambda item: (item.status == _HEALTHY_STATUS[item.type], item.type != reasons.DEGRADED))
+    result += [item for item in found if item.type == reasons.RULES_FAILING]
+    return sorted(
+        result, key=lambda item: (item.status == _HEALTHY_STATUS.get(item.type), item.type != reasons.DEGRADED)
+    )

@@ -63,6 +63,14 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "1 if the next beat is postponed because it cannot be executed, otherwise 0",
     ),
+    "agentworld_rule_failures_total": (
+        "counter",
+        "Total number of failed calls of rules and views, by module. Actions that a rule refuses are not counted",
+    ),
+    "agentworld_failing_rules": (
+        "gauge",
+        "Number of places at which the active version of a module has failed and has not worked since, by module",
+    ),
     "agentworld_writer_step_downs_total": (
         "counter",
         "Total number of times that this node released the leader lease because it built blocks too slowly",
@@ -196,7 +204,7 @@ class Metrics:
         self._gauges[_check_name(name)] = read
 
     def table(self, name: str, label: str, read: Callable[[], Mapping[str, int]]) -> None:
-        """Register counters that another object maintains.
+        """Register counters or gauges that another object maintains.
 
         Each key that ``read`` returns becomes a value of ``label``.
         """

@@ -48,6 +48,8 @@ tests:
       - {series: 'agentworld_actions_set_aside_total{namespace="a",agentworld_dev_world="w",pod="w-0",module="m",cause="timeout"}', values: _x15 1x85}
       - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1x30 0x70}
       - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 1x30 0x70}
+      - {series: 'agentworld_failing_rules{namespace="a",agentworld_dev_world="w",pod="w-0",module="m"}', values: 2x30 0x70}
+      - {series: 'agentworld_failing_rules{namespace="a",agentworld_dev_world="w",pod="w-1",module="m"}', values: 0x100}
       - {series: 'agentworld_operator_degraded{namespace="o",world="a/w",reason="QuorumLost"}', values: 1x30 _x70}
       - {series: 'agentworld_operator_deaf_watches{namespace="o",pod="op"}', values: 1x30 0x70}
       - {series: 'agentworld_operator_namespace_unavailable{namespace="o",pod="op",watched_namespace="b"}', values: 1x30 _x70}
@@ -66,6 +68,7 @@ tests:
           - {labels: '{alertname="ActionsExpire", agentworld_dev_world="w", pod="g"}', value: 1}
           - {labels: '{alertname="ActionsSetAside", agentworld_dev_world="w", pod="w-0"}', value: 1}
           - {labels: '{alertname="BeatPostponed", agentworld_dev_world="w"}', value: 1}
+          - {labels: '{alertname="RulesFailing", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered", agentworld_dev_world="w", pod="w-2"}', value: 1}
           - {labels: '{alertname="OperatorFailing", pod="op"}', value: 1}
           - {labels: '{alertname="OperatorNamespaceUnavailable"}', value: 1}

@@ -106,6 +106,7 @@ def test_edit_changes_a_rule_under_load_and_revert_restores_it_with_the_current_
 
 
 def test_broken_edit_is_refused_with_its_line_and_the_rules_stay_active(town: Town) -> None:
+    town.wait("the nodes report on town", lambda: bool(town.namespace.condition("worldmodule", "town", "Degraded")))
     original = town.module()
     line = town.set_harvest("3 3")
     town.wait_module("Stalled")

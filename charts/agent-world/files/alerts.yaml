@@ -152,6 +152,18 @@ groups:
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Degraded
             condition names the failing module. Actions are still being committed, so you can publish corrected rules.
 
+      - alert: RulesFailing
+        expr: max by (namespace, agentworld_dev_world, module) (agentworld_failing_rules) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Rules of module {{ $labels.module }} fail in World
+            {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }}.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The RulesFailing
+            condition names the file and the line. Deploy corrected rules.
+
       - alert: BackupOld
         # A node without a bucket reports 0.
         expr: min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0) > 3 * 3600

@@ -5,11 +5,26 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from agentworld_client.status import ActiveModule
 from agentworld_control import conditions
-from agentworld_control.conditions import READY, RECONCILING, STALLED, Condition, false, kstatus_conditions, true
+from agentworld_control.conditions import (
+    DEGRADED,
+    READY,
+    RECONCILING,
+    STALLED,
+    TRUE,
+    Condition,
+    false,
+    kstatus_conditions,
+    true,
+)
+from agentworld_control.modules.observed import ObservedModules, describe_failures
 from agentworld_control.modules.plan import Deployment
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
+
+SUSPENDED_REASONS = (conditions.HIBERNATED, conditions.PAUSED)
+"""The states without a Ready condition. The active code is unknown, but deployment tools would wait for it forever."""
 
 _REAPPLY = f"change the source, or set the annotation {REAPPLY_ANNOTATION} to a new value"
 _DEACTIVATE = "run `agentworld module deactivate {} --reason TEXT`, or recreate the WorldModule to keep the module"
@@ -23,7 +38,7 @@ _STALLED_MESSAGES = {
 
 @dataclass(frozen=True)
 class Blocked:
-    """The reason why a deployment cannot start. It is ``stalled`` if waiting does not help."""
+    """The reason why a deployment cannot start. It is ``stalled`` if only an edit of the module can help."""
 
     reason: str
     message: str
@@ -38,54 +53,85 @@ def module_status(
     previous: Mapping[str, Any],
     now_ms: int,
     download: str = "",
+    module_id: str = "",
+    observed: ObservedModules | None = None,
 ) -> dict[str, Any]:
-    """Return the status that replaces ``previous``. It equals ``previous`` if nothing has changed.
+    """Return the status of a local WorldModule that replaces ``previous``. They are equal if nothing has changed.
 
     ``source_hash`` identifies the desired source, and is shown once that source is active. ``download`` is a command
-    that fetches the built module, for holders of offline keys.
+    that fetches the built module, for holders of offline keys. A fault gets no grace period, because a user is waiting.
     """
     before = {row["type"]: row for row in previous.get("conditions") or ()}
-    found = module_conditions(outcome, download=download)
-    return {
-        "observedGeneration": generation,
-        **module_fields(outcome, previous, source_hash=source_hash),
-        "conditions": conditions.serialize_conditions(found, before, now_ms=now_ms),
-    }
-
-
-def module_fields(outcome: Deployment | Blocked, previous: Mapping[str, Any], *, source_hash: str) -> dict[str, Any]:
-    """Return the fields of a status that describe the active code and the current change."""
-    if isinstance(outcome, Blocked):
-        fields = {name: previous.get(name) for name in ("version", "sourceHash", "sinceHeight")}
+    fields = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
+    ready = ready_condition(outcome, download=download)
+    if ready.status == TRUE:
+        found = [ready, *kstatus_conditions()]
+    elif ready.reason in SUSPENDED_REASONS:
+        found = [false(RECONCILING, ready.reason, ready.message), false(STALLED)]
     else:
-        active_hash = previous.get("sourceHash") if previous.get("version") == outcome.version else None
-        fields = {
-            "version": outcome.version or None,
-            "sourceHash": source_hash if outcome.reason == conditions.ACTIVE else active_hash,
-            "sinceHeight": outcome.since_height if outcome.version else None,
+        is_stalled = outcome.stalled if isinstance(outcome, Blocked) else outcome.reason in _STALLED_MESSAGES
+        found = [ready, *kstatus_conditions(reconciling=ready, stalled=ready if is_stalled else None)]
+    found += degraded_conditions(fields, previous, module_id=module_id, observed=observed)
+    rows = conditions.serialize_conditions(found, before, now_ms=now_ms)
+    return {"observedGeneration": generation, **fields, "conditions": rows}
+
+
+def module_fields(
+    outcome: Deployment | Blocked,
+    previous: Mapping[str, Any],
+    *,
+    source_hash: str,
+    module_id: str = "",
+    observed: ObservedModules | None = None,
+) -> dict[str, Any]:
+    """Return the fields of a status that describe the active code and the current change."""
+    fields: dict[str, Any]
+    if isinstance(outcome, Deployment):
+        fields = _active_fields(outcome.version, outcome.since_height, previous) | {
             "proposal": outcome.proposal or None,
             "forClients": list(outcome.for_clients) or None,
             "missingSignatures": list(outcome.missing_signatures) or None,
         }
+        if outcome.reason == conditions.ACTIVE:
+            fields["sourceHash"] = source_hash
+    elif observed is not None and observed.height >= previous.get("sinceHeight", 0):
+        # A blocked deployment has not read the ledger, in which the module may have changed since the last status.
+        module = observed.active.get(module_id, ActiveModule())
+        fields = _active_fields(module.version, module.since_height, previous)
+    else:
+        fields = {name: previous.get(name) for name in ("version", "sourceHash", "sinceHeight")}
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def module_conditions(outcome: Deployment | Blocked, *, download: str = "") -> list[Condition]:
-    """Return the conditions Ready, Reconciling and Stalled of a WorldModule."""
+def _active_fields(version: str, since_height: int, previous: Mapping[str, Any]) -> dict[str, Any]:
+    if not version:
+        return {}
+    source_hash = previous.get("sourceHash") if previous.get("version") == version else None
+    return {"version": version, "sourceHash": source_hash, "sinceHeight": since_height}
+
+
+def ready_condition(outcome: Deployment | Blocked, *, download: str = "") -> Condition:
+    """Return the condition Ready of a WorldModule."""
     if isinstance(outcome, Blocked):
-        return _blocked_conditions(outcome)
-    message = describe_deployment(outcome, download=download)
-    if outcome.is_done:
-        return [true(READY, outcome.reason, message), *kstatus_conditions()]
-    return _blocked_conditions(Blocked(outcome.reason, message, outcome.reason in _STALLED_MESSAGES))
+        return false(READY, outcome.reason, outcome.message)
+    create = true if outcome.is_done else false
+    return create(READY, outcome.reason, describe_deployment(outcome, download=download))
 
 
-def _blocked_conditions(blocked: Blocked) -> list[Condition]:
-    if blocked.reason in (conditions.HIBERNATED, conditions.PAUSED):
-        # The active code is unknown, but deployment tools would wait forever for a Ready condition that is not True.
-        return [false(RECONCILING, blocked.reason, blocked.message), false(STALLED)]
-    ready = false(READY, blocked.reason, blocked.message)
-    return [ready, *kstatus_conditions(reconciling=ready, stalled=ready if blocked.stalled else None)]
+def degraded_conditions(
+    fields: Mapping[str, Any], previous: Mapping[str, Any], *, module_id: str, observed: ObservedModules | None
+) -> list[Condition]:
+    """Return the condition Degraded for the version in ``fields``, or nothing if its health is unknown."""
+    activation = fields.get("version"), fields.get("sinceHeight")
+    module = None if observed is None else observed.active.get(module_id)
+    if module is not None and (module.version, module.since_height) == activation:
+        message = describe_failures([module])
+        return [true(DEGRADED, conditions.RULES_FAILING, message) if message else false(DEGRADED)]
+    if (previous.get("version"), previous.get("sinceHeight")) != activation:
+        return []
+    # A known failure stays visible while the nodes do not report.
+    rows = [row for row in previous.get("conditions") or () if (row["type"], row["status"]) == (DEGRADED, TRUE)]
+    return [true(DEGRADED, row["reason"], row["message"]) for row in rows]
 
 
 def describe_deployment(state: Deployment, *, download: str = "") -> str:

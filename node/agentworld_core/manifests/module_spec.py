@@ -89,7 +89,9 @@ class WorldModuleSpec:
         identifier,
         Immutable("a WorldModule cannot be moved to another World", "create a new WorldModule for that World"),
     ]
-    #: Id of the module in the world, which the source must build to. Defaults to the name of this resource. Immutable.
+    #: Id of the module in the world, which the source must build to. Immutable. For Python, it defaults to the name of
+    #: the entry, such as town for town.py, and stays once the module is deployed. For WebAssembly, it defaults to the
+    #: name of this resource.
     module_id: Annotated[
         str,
         identifier,

@@ -372,6 +372,8 @@ class WorldStatus:
     #: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
     revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, unique_by=["keyId"])] = ()
     revoked_keys: Count = None  #: Total number of revoked keys.
+    #: Ids of the active modules that neither a WorldModule nor the genesis declares. At most 64 are listed.
+    undeclared_modules: Annotated[tuple[str, ...], items(text(256), 64)] = ()
     #: Result of the latest revocation reconciliation, which compares the validators' lists of revoked keys. Its times
     #: are updated only when another part of the status changes; `agentworld revocations status` shows the current
     #: times.
@@ -492,7 +494,7 @@ class WorldModuleStatus:
     """Most recently observed state of the WorldModule. The operator derives it, and rebuilds it if it is lost."""
 
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
-    conditions: Conditions = ()  #: Current conditions of the WorldModule: Ready, Reconciling and Stalled.
+    conditions: Conditions = ()  #: Current conditions of the WorldModule: Ready, Reconciling, Stalled and Degraded.
     version: Annotated[str, text(64)] = ""  #: Version of the module that is active in the world.
     #: Hash of the files and parameters from which the active version was built. Not set if the active version was not
     #: deployed from this resource.

@@ -101,6 +101,7 @@ class PlayerReads:
                     body = await asyncio.get_running_loop().run_in_executor(
                         _view_thread, lambda: _encode_json(players.view(agent_id)).encode()
                     )
+                self.node.ledger.failing_rules.record_view(self.node.ledger.chain.tree, agent_id, players.failures)
                 for module_id, failure in players.failures.items():
                     self._warn(f"the view of module {module_id} failed for agent {agent_id}: {failure}")
                 return await compressed_json_response(request, body)

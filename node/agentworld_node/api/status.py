@@ -109,6 +109,7 @@ class StatusReporter:
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
             open_proposals=self._open_proposals.read(chain.tree),
+            modules=ledger.failing_rules.report(chain.tree) if ledger.executes else None,
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
             access_revision="" if node.access is None else node.access.revision,
@@ -250,6 +251,11 @@ def _spare_votes(node: Node) -> int:
     return sum(member.weight for member in directory.members if member.member_id in voters) - quorum_weight(directory)
 
 
+def _count_failing_rules(node: Node) -> dict[str, int]:
+    modules = node.ledger.failing_rules.report(node.ledger.chain.tree)
+    return {module.module_id: len(module.failing_rules) for module in modules}
+
+
 def register_gauges(node: Node) -> None:
     """Register the gauges and counter tables that are read from the node's components on each scrape."""
     ledger, gauge = node.ledger, node.metrics.gauge
@@ -279,6 +285,8 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_spare_votes", lambda: _spare_votes(node))
     gauge("agentworld_beat_postponed", lambda: int(node.executor.beat.is_postponed))
     gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
+    node.metrics.table("agentworld_rule_failures_total", "module", lambda: ledger.failing_rules.totals)
+    node.metrics.table("agentworld_failing_rules", "module", lambda: _count_failing_rules(node))
     node.metrics.table("agentworld_network_total", "name", node.network.counters)
     if node.alerts is not None:
         alerts = node.alerts

@@ -10,6 +10,7 @@ from agentworld_client import clock_skew
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, Reconciliation
 from agentworld_client.util.text import listing
+from agentworld_control.modules.observed import describe_failures
 from agentworld_node.cli.app import Answer
 from agentworld_node.cli.output import format_time, print_pairs
 from agentworld_node.cli.world_view import print_world
@@ -44,6 +45,7 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 ("mempool", document["mempool"]["actions"]),
                 ("progress", document["consensus"]["message"]),
                 *_proposer_problems(node_status, world),
+                *_failing_rules(node_status, world),
                 ("clocks", _summarize_clocks(node_status)),
                 # The listed peers do not include gateways, because no node depends on them.
                 ("peers", f"{len(document['peers']['connected'])} connected, {document['peers']['expected']} listed"),
@@ -66,6 +68,12 @@ def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tup
     """
     rows = [("beat", status.beat_problem if world is None else ""), ("postponed actions", status.action_problem)]
     return [(label, problem) for label, problem in rows if problem]
+
+
+def _failing_rules(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
+    """Return a row about the rules that fail, unless the notes of ``world`` already report them."""
+    message = describe_failures(status.modules or ()) if world is None else ""
+    return [("failing rules", message)] if message else []
 
 
 def _describe_sync(status: NodeStatus) -> str:

@@ -15,12 +15,14 @@ from rich.live import Live
 from rich.markup import escape
 from rich.text import Text
 
+from agentworld_control.conditions import RULES_FAILING
+from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.output import console, print_pairs, rows_text
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import interfaces
-from agentworld_node.supervisor.status import RESPONSIVE_PHASES, WorldState, describe_changes, phase_text
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState, describe_changes, phase_text
 from agentworld_node.util.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
@@ -159,13 +161,19 @@ def world_table(state: WorldState) -> Group:
             module.version or None,
             module.source_hash[:12] or None,
             module.since_height if module.version else None,
-            "" if module.phase == "Active" else module.reason,
+            _module_remark(module),
         )
         for module in state.modules
     ]
     if modules:
         tables.append(rows_text(["Module", "Phase", "Version", "Source", "Since height", ""], modules))
     return Group(title, *tables)
+
+
+def _module_remark(module: ModuleState) -> str:
+    if module.phase != "Active":
+        return module.reason
+    return RULES_FAILING if module.failure else ""
 
 
 def print_world(state: WorldState) -> None:
@@ -193,6 +201,8 @@ def print_world(state: WorldState) -> None:
         console.print(f"[red]problem[/] {escape(problem)}")
     for note in (*state.notes, *state.describe_modules("Waiting"), *state.describe_modules("Progressing")):
         console.print(f"[yellow]note[/] {escape(note)}")
+    if state.undeclared_modules:
+        console.print(f"[yellow]note[/] {escape(describe_undeclared(state.undeclared_modules))}")
 
 
 def print_access(state: WorldState) -> None:

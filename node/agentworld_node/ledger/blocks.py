@@ -39,6 +39,9 @@ there to the tip are stored, and any rows below it are waiting to be deleted. ``
 node's ledger started, either 1 or the height of a snapshot; the node has not executed the earlier blocks.
 """
 
+FAILING_RULES = "failing_rules"
+"""The key in the ``facts`` table for ``FailingRules.encoded``. It is only diagnostic, so it may be lost."""
+
 ARCHIVED = "archived"
 """A key in the ``facts`` table. Its value is the height up to which blocks are verified to be in the backup bucket."""
 

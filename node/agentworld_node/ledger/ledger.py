@@ -67,6 +67,7 @@ from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
     BEGUN_AT,
     BUNDLE_PREFIX,
+    FAILING_RULES,
     FIRST,
     GENESIS,
     block_refs,
@@ -80,7 +81,7 @@ from agentworld_node.ledger.blocks import (
     snapshot_blobs,
 )
 from agentworld_node.ledger.data_dir import DataDir
-from agentworld_node.ledger.fuel_log import FuelLog
+from agentworld_node.ledger.failing_rules import FailingRules
 from agentworld_node.ledger.persistence import Persistence
 from agentworld_node.ledger.records import (
     EVIDENCE,
@@ -156,7 +157,8 @@ class Ledger:
         The node must not vote until it has all blocks below this height.
         """
         self._is_verified = is_verified
-        self._fuel_log = FuelLog()
+        self._stored_failures: str = data_dir.world.fact(FAILING_RULES) or "[]"
+        self.failing_rules = FailingRules(self._stored_failures)
         self._commit_lock = asyncio.Lock()
         self._vote_marker_lock = asyncio.Lock()
         self._history_lock = (
@@ -862,17 +864,25 @@ class Ledger:
                 execution = await self._replay(bundle)
             chain = self._with_scheduled_rekey(execution.chain_after(bundle.block))
             is_small = len(bundle.batch.actions) <= SMALL_BLOCK_ACTIONS and bundle.block.snapshot_ref is None
+            self.failing_rules.record_block(bundle, execution)
             await self.persistence.write(
-                partial(put_bundle, self._world, bundle, execution=execution), is_small=is_small
+                partial(self._store_block, bundle, execution, failures=self.failing_rules.encoded), is_small=is_small
             )
             receipts_size = len(execution.blobs.get(bundle.block.receipts_root, b""))
             self._cache_receipts(height, execution.receipts, size=receipts_size)
             self.chain = chain
-            self._fuel_log.report(height, execution.failure_places)
             if bundle.block.snapshot_ref is not None:
                 self._start_snapshot_task(bundle.block)
         self._notify_commit(bundle)
         return True
+
+    def _store_block(self, bundle: BlockBundle, execution: Execution, *, failures: str) -> None:
+        """Store an executed block. The failing rules share its transaction, so they cost no extra disk sync."""
+        with self._world.transaction():
+            put_bundle(self._world, bundle, execution=execution)
+            if failures != self._stored_failures:
+                self._world.set_facts(**{FAILING_RULES: failures})
+        self._stored_failures = failures
 
     def _notify_commit(self, bundle: BlockBundle) -> None:
         """Wake the tasks that wait for a height, and call the commit listeners."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_control.membership import parse_manifest_time
+from agentworld_control.modules.naming import choose_module_id
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import changed_fields, fields_of
@@ -40,9 +41,9 @@ class DesiredState:
         return [document for _, document in to_documents(self.items)]
 
     @property
-    def modules(self) -> dict[str, LoadedManifest]:
-        """The manifests of the WorldModules, by module ID."""
-        return {item.resource.spec.module_id: item for item in self.items if isinstance(item.resource, WorldModule)}
+    def modules(self) -> list[LoadedManifest]:
+        """The manifests of the WorldModules."""
+        return [item for item in self.items if isinstance(item.resource, WorldModule)]
 
     @property
     def world(self) -> World:
@@ -173,10 +174,11 @@ def _check_modules(items: Iterable[LoadedManifest]) -> list[Complaint]:
     for item in items:
         if not isinstance(item.resource, WorldModule):
             continue
-        first = by_module_id.setdefault(item.resource.spec.module_id, item)
+        module_id = choose_module_id(item.manifest)
+        first = by_module_id.setdefault(module_id, item)
         if first is not item:
             error = InvalidField(
-                f"the module {item.resource.spec.module_id} is already managed by {first}",
+                f"the module {module_id} is already managed by {first}",
                 remedy="keep only one of them in the manifests, and run `agentworld apply --prune`",
             )
             complaints.append(Complaint(item.source, str(item), error))

@@ -14,7 +14,7 @@ import asyncio
 import dataclasses
 import logging
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 from urllib.parse import urlsplit
 
@@ -25,9 +25,12 @@ from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput, check_module_id, source_hash
 from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
+from agentworld_control.modules.naming import choose_module_id
+from agentworld_control.modules.observed import ObservedModules, find_undeclared, observe_modules
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, module_status
 from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
+from agentworld_control.observed import ObservedWorld
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.module_spec import MANUAL
@@ -53,6 +56,18 @@ class ModuleDeployer:
         # By module ID: the latest build with its source hash, and the latest status with its manifest, if it has one.
         self._builds: dict[str, tuple[str, BuiltModule | Blocked]] = {}
         self._states: dict[str, tuple[LoadedManifest | None, ModuleState]] = {}
+        self._assigned: tuple[DesiredState, dict[str, LoadedManifest]] | None = None
+        self._observed: ObservedModules | None = None
+        self._undeclared: tuple[str, ...] = ()
+
+    def observe(self, world: ObservedWorld) -> None:
+        """Take note of the modules that the nodes report as active."""
+        self._observed = observe_modules(world.statuses)
+        if self._observed is not None:
+            found = find_undeclared(
+                self._observed, world.topology.world, genesis=world.genesis, managed=self._module_ids()
+            )
+            self._undeclared = tuple(found)
 
     def start_pass(self, world: WorldState) -> None:
         """Start ``run_pass`` in the background, unless it is already running."""
@@ -68,19 +83,21 @@ class ModuleDeployer:
     def forget_undeclared(self) -> None:
         """Stop managing the modules that have no manifest, without deactivating them."""
         for module_id in self._store.module_ids():
-            if module_id not in self._declared().modules:
+            if module_id not in self._manifests():
                 self._store.delete(module_id)
 
     def with_modules(self, world: WorldState) -> WorldState:
         """Add the statuses of the modules to the status of the world, which is settled only if they are too."""
         modules = tuple(_as_served(self._current_state(module_id), world) for module_id in self._module_ids())
         are_settled = all(module.phase in ("Active", "Waiting") for module in modules)
-        return dataclasses.replace(world, modules=modules, settled=world.settled and are_settled)
+        return dataclasses.replace(
+            world, modules=modules, undeclared_modules=self._undeclared, settled=world.settled and are_settled
+        )
 
     async def run_pass(self, world: WorldState) -> None:
         """Bring each module as close to its manifest as possible. An error becomes the status of that module."""
         for module_id in self._module_ids():
-            item, before = self._declared().modules.get(module_id), self._current_state(module_id)
+            item, before = self._manifests().get(module_id), self._current_state(module_id)
             try:
                 await self._reconcile(module_id, item, world)
             except Exception as error:
@@ -90,13 +107,31 @@ class ModuleDeployer:
                 failed = dataclasses.replace(before, phase="Stalled", reason=reasons.SUPERVISOR_FAILED, message=message)
                 self._states[module_id] = item, failed
 
+    def _manifests(self) -> dict[str, LoadedManifest]:
+        """Return the manifests of the WorldModules by module ID. The IDs are chosen once for each desired state."""
+        declared = self._declared()
+        if self._assigned is None or self._assigned[0] is not declared:
+            self._assigned = declared, self._assign_ids(declared.modules)
+        return self._assigned[1]
+
+    def _assign_ids(self, items: Sequence[LoadedManifest]) -> dict[str, LoadedManifest]:
+        # A WorldModule keeps the module that it has deployed, unless another one now names that module.
+        named = {choose_module_id(item.manifest): item.resource.name for item in items}
+        records = {module_id: self._store.record(module_id) for module_id in self._store.module_ids()}
+        owners = {module_id: named.get(module_id, item.name) for module_id, item in records.items() if item.checkpoint}
+        manifests = {}
+        for item in items:
+            deployed = [module_id for module_id, owner in owners.items() if owner == item.resource.name]
+            manifests[choose_module_id(item.manifest, deployed=deployed)] = item
+        return manifests
+
     def _module_ids(self) -> list[str]:
         """Return the IDs of all managed modules. Deleted ones come first, so that they free their action kinds."""
-        declared = self._declared().modules
+        declared = self._manifests()
         return [*(module_id for module_id in self._store.module_ids() if module_id not in declared), *declared]
 
     def _current_state(self, module_id: str) -> ModuleState:
-        item = self._declared().modules.get(module_id)
+        item = self._manifests().get(module_id)
         state = ModuleState(name=item.resource.name if item else module_id, module_id=module_id)
         if module_id in self._states:
             computed_for, state = self._states[module_id]
@@ -118,10 +153,11 @@ class ModuleDeployer:
                 self._report(module_id, None, outcome)
             return
         resource = cast("WorldModule", item.resource)
+        resource = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, module_id=module_id))
         desired_hash = source_hash(item.files, resource.spec.source.entry, resource.spec.parameters)
         self._store.update(module_id, name=resource.name)
         built = await self._build(resource, item.files, desired_hash)
-        if self._declared().modules.get(module_id) != item:
+        if self._manifests().get(module_id) != item:
             return  # The user has replaced this source during its build, so it must not become active.
         if isinstance(built, Blocked):
             self._report(module_id, item, built)
@@ -197,7 +233,14 @@ class ModuleDeployer:
         record = self._store.record(module_id)
         download = f"cp {shlex.quote(str(self._store.download_dir(module_id)))}/* ."
         status = module_status(
-            outcome, source_hash=desired_hash, generation=0, previous=record.status, now_ms=unix_ms(), download=download
+            outcome,
+            source_hash=desired_hash,
+            generation=0,
+            previous=record.status,
+            now_ms=unix_ms(),
+            download=download,
+            module_id=module_id,
+            observed=self._observed,
         )
         self._store.update(module_id, status=status)
         self._states[module_id] = item, build_module_state(record.name, module_id, status=status)

@@ -108,6 +108,8 @@ class ModuleState:
     proposal: int = 0
     for_clients: tuple[str, ...] = ()
     missing_signatures: tuple[str, ...] = ()
+    failure: str = ""
+    """The message about the failing rules of the active code; empty if none are known."""
 
     def __str__(self) -> str:
         return f"{self.reason}: WorldModule {self.name}: {self.message}"
@@ -128,6 +130,7 @@ def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) 
         phase = "Waiting"
     else:
         phase = "Progressing"
+    degraded = conditions.get(reasons.DEGRADED, {})
     return ModuleState(
         name=name,
         module_id=module_id,
@@ -140,6 +143,7 @@ def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) 
         proposal=status.get("proposal", 0),
         for_clients=tuple(status.get("forClients", ())),
         missing_signatures=tuple(status.get("missingSignatures", ())),
+        failure=degraded["message"] if degraded.get("status") == reasons.TRUE else "",
     )
 
 
@@ -184,6 +188,8 @@ class WorldState:
     party: str = ""
     others: tuple[MemberState, ...] = ()
     modules: tuple[ModuleState, ...] = ()
+    undeclared_modules: tuple[str, ...] = ()
+    """The IDs of the active modules that neither a WorldModule nor the genesis declares."""
     access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """For a protected world, its ``status.access`` as on Kubernetes. Each token also has the ``file`` that holds it."""
 
@@ -321,7 +327,9 @@ def _module_lines(before: WorldState, after: WorldState) -> list[str]:
     lines = []
     old_modules = {module.module_id: module for module in before.modules}
     for module in after.modules:
-        if old_modules.pop(module.module_id, None) == module or module.phase == "Progressing":
+        old = old_modules.pop(module.module_id, None)
+        # Failing rules are announced by a note of the world.
+        if (old and dataclasses.replace(old, failure=module.failure)) == module or module.phase == "Progressing":
             continue
         if module.phase == "Active":
             lines.append(f"module {module.module_id} {module.version} is active since height {module.since_height}")

@@ -465,6 +465,7 @@ class Supervisor:
             # New manifests were applied during this reconcile, so its result does not reflect them yet.
             self.state = dataclasses.replace(self.state, settled=False)
         is_busy = result.acted or not self.state.settled
+        self._modules.observe(result.observed)
         self.state = self._modules.with_modules(self.state)
         return is_busy or bool(self.state.describe_modules("Progressing"))
 

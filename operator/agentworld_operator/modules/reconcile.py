@@ -19,6 +19,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuiltModule, download_files, source_hash
 from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
+from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import Blocked, describe_deployment
 from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
@@ -79,7 +80,8 @@ async def reconcile_modules(
     if isinstance(world, Blocked):
         for raw in resources:
             await report_module(context, raw, world)
-        return ModulesOutcome()
+        is_in_grace = world.reason == reasons.INVALID_SPEC and bool(resources)
+        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if is_in_grace else None)
     if access is not None and access.world_uid != world.metadata.uid:
         access = None
     return await _Reconcile(context, raw_world, world=world, access=access).run(resources)
@@ -100,7 +102,7 @@ def _version_of(config_map: Object | None) -> str:
 def _parse_running_world(raw_world: Object) -> World | Blocked:
     """Return the parsed World, or the reason why its modules must be left as they are."""
     prefix = f"changes are not applied, because World {name_of(raw_world)}"
-    invalid = Blocked(reason=reasons.INVALID_SPEC, message=f"{prefix} is invalid; see its conditions", stalled=True)
+    invalid = Blocked(reason=reasons.INVALID_SPEC, message=f"{prefix} is invalid; see its conditions")
     try:
         world = parse_manifest(raw_world)
     except InvalidManifest:
@@ -126,18 +128,27 @@ class _Reconcile:
         self._access = access
         self._store = ModuleStore(context.kube, metadata_of(raw_world))
         self._sources: dict[str, str] = {}
+        self._module_ids: dict[str, str] = {}  # by the name of the WorldModule
 
     async def run(self, resources: Sequence[Object]) -> ModulesOutcome:
         """Deactivate the modules whose resource is gone, deploy the others, and clean up."""
         await self._store.load(has_resources=bool(resources))
         owners: dict[str, str] = {}
-        for raw in sorted(resources, key=lambda raw: (raw["metadata"]["creationTimestamp"], name_of(raw))):
-            owners.setdefault(_module_id_of(raw), name_of(raw))
+        for raw in sorted(resources, key=self._rank):
+            module_id = choose_module_id(raw, deployed=self._store.deployed_by(name_of(raw)))
+            self._module_ids[name_of(raw)] = module_id
+            owners.setdefault(module_id, name_of(raw))
         deleted_ids = [module_id for module_id in self._store.recorded_ids if module_id not in owners]
         delays = [await self._isolate(self._remove(module_id)) for module_id in deleted_ids]
-        delays += [await self._isolate(self._reconcile(raw, owners[_module_id_of(raw)]), raw) for raw in resources]
+        for raw in resources:
+            owner = owners[self._module_ids[name_of(raw)]]
+            delays.append(await self._isolate(self._reconcile(raw, owner), raw))
         await self._store.delete_unused()
         return ModulesOutcome(requeue_seconds=min(filter(None, delays), default=None), sources=self._sources)
+
+    def _rank(self, raw: Object) -> tuple[bool, str, str]:
+        """Return the sort key for duplicates: the resource that has deployed the module wins, or else the oldest."""
+        return not self._store.deployed_by(name_of(raw)), raw["metadata"]["creationTimestamp"], name_of(raw)
 
     async def _isolate(self, work: Awaitable[float | None], raw: Object | None = None) -> float | None:
         """Run the work for one module and return its requeue delay. Report a failure in the status of ``raw``."""
@@ -151,7 +162,7 @@ class _Reconcile:
             failure = _describe_failure(error)
         if raw is not None:
             try:
-                await report_module(self._context, raw, failure)
+                await self._report(raw, failure)
             except KubernetesError as error:
                 log.warning("%s: failed to write the status of WorldModule %s: %s", self, name_of(raw), error)
         return RETRY_SECONDS
@@ -159,15 +170,30 @@ class _Reconcile:
     def __str__(self) -> str:
         return f"world {self._world.metadata.namespace}/{self._world.name}"
 
+    async def _report(
+        self, raw: Object, outcome: Deployment | Blocked, *, source_hash: str = "", download: str = ""
+    ) -> None:
+        await report_module(
+            self._context,
+            raw,
+            outcome,
+            source_hash=source_hash,
+            download=download,
+            module_id=self._module_ids[name_of(raw)],
+            observed=None if self._access is None else self._access.modules,
+        )
+
     async def _reconcile(self, raw: Object, owner: str) -> float | None:
         """Build and deploy one WorldModule, write its status, and return its requeue delay."""
         build = await self._prepare_build(raw, owner)
         if isinstance(build, Blocked):
-            await report_module(self._context, raw, build)
+            await self._report(raw, build)
             return None if build.stalled else RETRY_SECONDS
         built = await build.advance()
         if isinstance(built, Blocked):
-            await report_module(self._context, raw, built)
+            if self._store.record(build.module.spec.module_id).retry_time:
+                built = dataclasses.replace(built, stalled=False)  # the pod has failed, and the next one may succeed
+            await self._report(raw, built)
             return _requeue_seconds(built)
         deploy = functools.partial(
             deploy_module,
@@ -175,24 +201,26 @@ class _Reconcile:
             manual=build.module.spec.approval == MANUAL,
             revision=revision_of(build.module, build.source_hash),
         )
-        await self._store.adopt_record(built.module_id)
+        await self._store.adopt_record(built.module_id, resource=name_of(raw))
         outcome = await self._run_on_ledger(built.module_id, deploy)
         download = ""
         if isinstance(outcome, Deployment) and outcome.needs_download:
             download = await self._offer_download(built)
-        await report_module(self._context, raw, outcome, source_hash=build.source_hash, download=download)
+        await self._report(raw, outcome, source_hash=build.source_hash, download=download)
         return _requeue_seconds(outcome)
 
     async def _prepare_build(self, raw: Object, owner: str) -> ModuleBuild | Blocked:
-        """Validate a WorldModule and read its source. ``owner`` names the oldest resource for the same module."""
+        """Validate a WorldModule and read its source. ``owner`` names the resource that manages its module."""
         try:
             module = parse_manifest(raw)
         except InvalidManifest as error:
             return Blocked(reason=reasons.INVALID_SPEC, message=str(error), stalled=True)
         assert isinstance(module, WorldModule)
+        spec = dataclasses.replace(module.spec, module_id=self._module_ids[module.name])
+        module = dataclasses.replace(module, spec=spec)
         if owner != module.name:
             message = f"WorldModule {owner} already manages module {module.spec.module_id}. Delete one of the two"
-            return Blocked(reason=reasons.DUPLICATE_MODULE, message=message, stalled=True)
+            return Blocked(reason=reasons.DUPLICATE_MODULE, message=message)
         name, entry = module.spec.source.config_map_ref.name, module.spec.source.entry
         config_map = await self._context.kube.get("ConfigMap", module.metadata.namespace, name)
         # If modules share a ConfigMap that changes between their turns, the older version triggers another reconcile.
@@ -207,7 +235,7 @@ class _Reconcile:
         if entry not in files:
             keys = listing(sorted(files)) if files else "none"
             message = f"ConfigMap {name} has no key {entry} (its keys: {keys}). Add it, or correct spec.source.entry"
-            return Blocked(reason=reasons.SOURCE_MISSING, message=message, stalled=True)
+            return Blocked(reason=reasons.SOURCE_MISSING, message=message)
         return ModuleBuild(
             context=self._context,
             store=self._store,
@@ -265,11 +293,6 @@ class _Reconcile:
         return _requeue_seconds(outcome)
 
 
-def _module_id_of(raw: Object) -> str:
-    """Return the module id of a WorldModule without parsing it, so that an invalid one does not count as deleted."""
-    return str(raw["spec"].get("moduleId") or name_of(raw))
-
-
 def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:
     """Return the delay until a module's next turn. A finished one needs none, because new blocks cause a reconcile."""
     if isinstance(outcome, Deployment) and outcome.is_done:
@@ -284,6 +307,6 @@ def _describe_failure(error: Exception) -> Blocked:
         return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
     if isinstance(error, KubernetesError) and error.is_rejection:
         message = f"{error}. Check the namespace's quota and admission policies. The operator retries automatically"
-        return Blocked(reason=reasons.OBJECTS_REFUSED, message=message, stalled=True)
+        return Blocked(reason=reasons.OBJECTS_REFUSED, message=message)
     message = f"{describe_error(error)}. The operator retries automatically"
-    return Blocked(reason=reasons.RECONCILE_FAILED, message=message, stalled=not isinstance(error, AgentWorldError))
+    return Blocked(reason=reasons.RECONCILE_FAILED, message=message)

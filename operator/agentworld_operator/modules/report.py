@@ -7,36 +7,76 @@ from collections.abc import Mapping
 from typing import Any
 
 from agentworld_control import conditions as reasons
+from agentworld_control.conditions import Condition
+from agentworld_control.modules.observed import ObservedModules
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked, module_conditions, module_fields
+from agentworld_control.modules.status import (
+    SUSPENDED_REASONS,
+    Blocked,
+    degraded_conditions,
+    module_fields,
+    ready_condition,
+)
 from agentworld_core.manifests.statuses import WorldModuleStatus
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import NORMAL, WARNING, EventRecord, condition_of
-from agentworld_operator.reconcile.report import write_status
+from agentworld_operator.reconcile.report import degraded_reason_of, write_status
 from agentworld_operator.resources.objects import Object
-from agentworld_operator.resources.status import base_status, fit_to_schema, without_empty
+from agentworld_operator.resources.status import fit_to_schema, without_empty
 from agentworld_operator.status.kstatus import Progress, status_with_progress
 
 _ANNOUNCED_REASONS = (reasons.ACTIVE, reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING)
-_REASONS_WITH_GRACE = (reasons.WORLD_MISSING, reasons.SOURCE_MISSING, reasons.RECONCILE_FAILED)
-"""The faults that stall only if they last. An object may be applied a moment later, and a retry may succeed."""
+_WORK_REASONS = (
+    reasons.BUILDING,
+    reasons.DEPLOYING,
+    reasons.WORLD_NOT_READY,
+    reasons.APPROVAL_PENDING,
+    reasons.SIGNATURES_MISSING,
+)
+"""The reasons for which a module may be unready for any length of time. Every other one is a fault."""
 
 
 async def report_module(
-    context: Context, stored: Object, outcome: Deployment | Blocked, *, source_hash: str = "", download: str = ""
+    context: Context,
+    stored: Object,
+    outcome: Deployment | Blocked,
+    *,
+    source_hash: str = "",
+    download: str = "",
+    module_id: str = "",
+    observed: ObservedModules | None = None,
 ) -> None:
     """Write the status of a WorldModule if it has changed. ``download`` is the command that fetches its build."""
     previous = stored.get("status") or {}
-    status = module_fields(outcome, previous, source_hash=source_hash)
-    if isinstance(outcome, Blocked) and outcome.reason in _REASONS_WITH_GRACE and not outcome.stalled:
-        ready = reasons.false(reasons.READY, outcome.reason, outcome.message)
-        status |= status_with_progress(stored, [ready], Progress(faults=[ready]), now_ms=context.now_ms())
-    else:
-        status |= base_status(stored, module_conditions(outcome, download=download), now_ms=context.now_ms())
+    status = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
+    ready = ready_condition(outcome, download=download)
+    conditions = [ready, *degraded_conditions(status, previous, module_id=module_id, observed=observed)]
+    status |= status_with_progress(stored, conditions, _progress_of(outcome, ready), now_ms=context.now_ms())
     status["summary"] = _summarize(status)
     event = _event_for(status)
     events = [event] if event is not None and event != _event_for(previous) else []
-    await write_status(context, stored, fit_to_schema(WorldModuleStatus, status), events)
+    await write_status(
+        context, stored, fit_to_schema(WorldModuleStatus, status), [*events, *_failure_events(previous, status)]
+    )
+
+
+def _progress_of(outcome: Deployment | Blocked, ready: Condition) -> Progress:
+    if ready.reason in SUSPENDED_REASONS:
+        return Progress(idle_reason=ready.reason, is_stopped=True)
+    if ready.status == reasons.TRUE or ready.reason in _WORK_REASONS:
+        return Progress()
+    if isinstance(outcome, Blocked):
+        return Progress(faults=[ready], needs_edit=outcome.stalled)
+    # A failed dry run or a refusal can end with another change of the same commit, such as the removal of a module.
+    return Progress(faults=[ready], needs_edit=outcome.reason in (reasons.DRIFTED, reasons.PROPOSAL_REJECTED))
+
+
+def _failure_events(previous: Mapping[str, Any], status: Mapping[str, Any]) -> list[EventRecord]:
+    """Return an Event if the rules of a version have started to fail. Further failures only change the condition."""
+    was_failing = degraded_reason_of(previous) and previous.get("version") == status.get("version")
+    if was_failing or not degraded_reason_of(status):
+        return []
+    return [EventRecord(reasons.RULES_FAILING, str(condition_of(status, reasons.DEGRADED)["message"]), type=WARNING)]
 
 
 def _summarize(status: Mapping[str, Any]) -> dict[str, str]:

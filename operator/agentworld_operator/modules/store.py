@@ -18,12 +18,11 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.resources import objects
+from agentworld_operator.resources.module_records import MODULE_LABEL, MODULE_WORLD_LABEL, record_name, recorded_ids
 from agentworld_operator.resources.objects import Object, data_of, is_deleting, label, name_of, to_base64, uid_of
 
 log = logging.getLogger(__name__)
 
-MODULE_WORLD_LABEL = "agentworld.dev/module-world"
-MODULE_LABEL = "agentworld.dev/module"
 _TEMPORARY_KINDS = ("Pod", "ConfigMap")
 
 
@@ -31,6 +30,8 @@ _TEMPORARY_KINDS = ("Pod", "ConfigMap")
 class ModuleRecord:
     """The operator's persistent state for one module. Each field is an entry of the Secret."""
 
+    resource: str = ""
+    """The name of the WorldModule that has deployed the module last, if it differs from the module's id."""
     source_hash: str = ""
     build: str = ""
     """The encoded result of the last successful build, which is that of ``source_hash``."""
@@ -101,12 +102,17 @@ class ModuleStore:
     @property
     def recorded_ids(self) -> list[str]:
         """The ids of the modules that have a record."""
-        ids = {name: label(secret, MODULE_LABEL) for name, secret in self._objects["Secret"].items()}
-        return [module_id for name, module_id in ids.items() if name == self.record_name(module_id)]
+        return recorded_ids(self._world.name, self._objects["Secret"].values())
+
+    def deployed_by(self, resource: str) -> list[str]:
+        """Return the ids of the modules whose deployment a WorldModule of this name has started."""
+        records = {module_id: self.record(module_id) for module_id in self.recorded_ids}
+        owners = {module_id: item.resource or module_id for module_id, item in records.items() if item.genesis_hash}
+        return [module_id for module_id, owner in owners.items() if owner == resource]
 
     def record_name(self, module_id: str) -> str:
-        """Return the name of a module's record. It is unambiguous, because ids contain no dots."""
-        return f"{self._world.name}.module.{module_id}"
+        """Return the name of a module's record."""
+        return record_name(self._world.name, module_id)
 
     def record(self, module_id: str) -> ModuleRecord:
         """Return a module's record, which is empty if none is stored."""
@@ -127,9 +133,9 @@ class ModuleStore:
             patch = {"metadata": metadata, "data": data}
             secrets[name] = await self._kube.patch("Secret", self._world.namespace, name, patch)
 
-    async def adopt_record(self, module_id: str) -> None:
-        """Make this World the owner of a record that has outlived an earlier World of the same name."""
-        await self.update_record(module_id)
+    async def adopt_record(self, module_id: str, *, resource: str) -> None:
+        """Assign a record to a WorldModule and to this World. It may have outlived an earlier World of that name."""
+        await self.update_record(module_id, resource="" if resource == module_id else resource)
 
     async def delete_record(self, module_id: str) -> None:
         """Delete a module's pods and ConfigMaps, and then its record."""

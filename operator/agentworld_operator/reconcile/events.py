@@ -15,6 +15,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import FAULT_REASONS
 from agentworld_control.conditions import FALSE, TRUE
+from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
@@ -64,6 +65,16 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     yield from _revocation_events(before, status)
     yield from _alert_events(before, status)
     yield from _access_events(before, status)
+    yield from _module_events(before, status)
+
+
+def _module_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+    """Yield the events for rules that have started to fail, and for newly found modules without a manifest."""
+    failing = condition_of(status, reasons.RULES_FAILING)
+    if failing and not condition_of(before, reasons.RULES_FAILING):
+        yield EventRecord(reasons.RULES_FAILING, str(failing.get("message")), type=WARNING)
+    if found := {*(status.get("undeclaredModules") or ())} - {*(before.get("undeclaredModules") or ())}:
+        yield EventRecord(reasons.MODULE_UNDECLARED, describe_undeclared(found))
 
 
 def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -> Iterator[EventRecord]:

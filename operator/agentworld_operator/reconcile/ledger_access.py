@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 from agentworld_client.gateway import GatewayClient
+from agentworld_control.modules.observed import ObservedModules, observe_modules
 from agentworld_core.dataclass import dataclass
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.pod_state import PodState
@@ -23,6 +24,8 @@ class LedgerAccess:
     genesis_hash: str
     validators: tuple[PodState, ...]
     signers: tuple[Ed25519Signer, ...] = dataclasses.field(repr=False)
+    modules: ObservedModules | None = None
+    """The active modules that the nodes reported to that reconcile."""
 
 
 def build_ledger_access(scope: WorldScope, genesis_hash: str, reports: NodeReports) -> LedgerAccess:
@@ -33,6 +36,7 @@ def build_ledger_access(scope: WorldScope, genesis_hash: str, reports: NodeRepor
         genesis_hash=genesis_hash,
         validators=tuple(scope.backend.pods[name] for name in scope.validators if name in reports.statuses),
         signers=tuple(signer for key in governance_keys for signer in scope.backend.signers(key.name).values()),
+        modules=observe_modules(reports.statuses),
     )
 
 

@@ -183,7 +183,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             (status.reconciliation.compared_ms > 0, status.reconciliation.members),
             (status.bucket_complete, status.bucket_problem, status.bucket_late),
             status.nearly_full,
-            (status.key_problems, status.beat_problem, status.open_proposals),
+            (status.key_problems, status.beat_problem, status.open_proposals, status.modules),
             bool(size_warning(status.state_bytes, status.state_limit_bytes)),
             [skew.describe() for skew in status.clock_skews],
             # The progress of a healthy node changes with every block, and would cause a reconcile after every poll.

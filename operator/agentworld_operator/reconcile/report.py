@@ -7,6 +7,7 @@ blocks are throttled, so that a busy world does not flood the API server.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -30,6 +31,7 @@ from agentworld_operator.reconcile.events import (
 )
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.undeclared_modules import read_undeclared
 from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
@@ -83,7 +85,9 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     """
     context, raw_world = scope.context, scope.snapshot.raw_world
     previous_world = context.status_cache.with_written_status(raw_world)
-    new_status = world_status(facts, previous_world)
+    reported = (previous_world.get("status") or {}).get("undeclaredModules") or []
+    undeclared = await read_undeclared(context.kube, facts, previous=reported)
+    new_status = world_status(dataclasses.replace(facts, undeclared_modules=undeclared), previous_world)
     own_events = [*world_events(previous_world, new_status)]
     member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts)]
 

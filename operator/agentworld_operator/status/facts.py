@@ -66,6 +66,8 @@ class WorldFacts(ObservedWorld):
     """The reason and message for each validator whose volume is nearly full or stuck."""
     agent_seed_problems: tuple[str, ...]
     """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
+    undeclared_modules: Sequence[str] = ()
+    """The ids of the active modules that no resource declares."""
     route_problems: tuple[str, ...] = ()
     """A message for each failure of the World's Ingress or HTTPRoute."""
     rollout_step: RolloutStep | None

@@ -46,6 +46,8 @@ class Progress:
     """The reason of Reconciling if there are no faults and no work, such as Hibernated."""
     is_stopped: bool = False
     """Whether the manifests ask for a state in which the resource cannot be ready."""
+    needs_edit: bool = False
+    """Whether only an edit of the resource or its source can end the faults, so that they get no grace period."""
 
 
 def status_with_progress(
@@ -54,6 +56,8 @@ def status_with_progress(
     """Build ``observedGeneration`` and ``conditions`` of a resource, with Reconciling and Stalled added."""
     if progress.faults:
         fault = min(progress.faults, key=lambda item: _grace_ms(item.reason))
+        if progress.needs_edit:
+            return base_status(stored, [*conditions, *kstatus_conditions(stalled=fault)], now_ms=now_ms)
         return _status_with_fault(stored, conditions, fault, now_ms=now_ms)
     unready = [item for item in conditions if item.type == reasons.READY and item.status != TRUE]
     work = progress.work if progress.is_stopped else [*progress.work, *unready]
@@ -74,7 +78,8 @@ def grace_end_ms(status: Mapping[str, Any]) -> int | None:
 
 
 def _grace_ms(reason: object) -> int:
-    return STALLED_MS if reason in OUTAGE_REASONS else GRACE_MS
+    # A build pod that was evicted is retried only after minutes.
+    return STALLED_MS if reason in (*OUTAGE_REASONS, reasons.BUILD_FAILED) else GRACE_MS
 
 
 def _status_with_fault(

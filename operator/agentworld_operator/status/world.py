@@ -63,6 +63,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "directory": _directory_status(facts, before.get("directory") or {}),
             "revocations": _revocation_rows(facts),
             "revokedKeys": len(facts.membership.statements),
+            "undeclaredModules": [*facts.undeclared_modules],
             "reconcile": _comparison_status(facts, before.get("reconcile") or {}),
             "replay": rows,
             "deadLetters": sum(int(row.get("deadLetters") or 0) for row in rows),

@@ -8,9 +8,11 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import (
+    ActiveModule,
     AlertsState,
     Epoch,
     EvidenceSummary,
+    FailingRule,
     Head,
     LastAlert,
     MemberRevocations,
@@ -70,6 +72,14 @@ DOCUMENT: dict[str, Any] = {
             "in_step": True,
             "clock_offset_ms": -12,
             "other_genesis_hash": "",
+        }
+    ],
+    "modules": [
+        {
+            "module_id": "town",
+            "version": "1.0.0",
+            "since_height": 4,
+            "failing_rules": [{"trigger": "beat", "code": "trap", "place": 'File "a.py", line 2', "error": "KeyError"}],
         }
     ],
     "open_proposals": [{"number": 3, "state": "shadowed", "key_ids": ["ab" * 16]}],
@@ -161,6 +171,14 @@ STATUS = NodeStatus(
     expected_peers=3,
     members=(MemberSeen(node_id="aurora-1", height=7, connected=True, in_step=True, clock_offset_ms=-12),),
     open_proposals=(OpenProposal(number=3, state="shadowed", key_ids=("ab" * 16,)),),
+    modules=(
+        ActiveModule(
+            module_id="town",
+            version="1.0.0",
+            since_height=4,
+            failing_rules=(FailingRule(trigger="beat", code="trap", place='File "a.py", line 2', error="KeyError"),),
+        ),
+    ),
     storage_state="ok",
     storage_used_percent=81,
     storage_checked=True,
@@ -209,6 +227,10 @@ STATUS = NodeStatus(
 def test_status_round_trips_in_the_released_format() -> None:
     assert json.loads(json.dumps(STATUS.to_json())) == DOCUMENT
     assert NodeStatus.from_json(DOCUMENT) == STATUS
+
+
+def test_a_node_that_does_not_report_its_modules_differs_from_one_that_has_none() -> None:
+    assert (NodeStatus.from_json({}).modules, NodeStatus.from_json({"modules": []}).modules) == (None, ())
 
 
 def test_unknown_values_are_serialized_as_null() -> None:

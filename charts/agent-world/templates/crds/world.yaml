@@ -1377,8 +1377,8 @@ spec:
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
-                          reserved.
+                        description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
+                          are reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -1389,7 +1389,8 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
+                        description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -2048,12 +2049,12 @@ spec:
                 type: object
                 properties:
                   replicas:
-                    description: Number of pods to run.
+                    description: Number of pods to run. If omitted, one pod is started, and a HorizontalPodAutoscaler may
+                      scale the Deployment <world>-gateway.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 100
-                    default: 1
                   service:
                     description: Service that exposes these pods.
                     type: object
@@ -3081,8 +3082,8 @@ spec:
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
-                          reserved.
+                        description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
+                          are reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3093,7 +3094,8 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
+                        description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3528,7 +3530,7 @@ spec:
                                   maxLength: 253
                                   minLength: 1
                                 key:
-                                  description: Key of the entry in the Secret that holds the value.
+                                  description: Key of the entry in the Secret that holds the value. Defaults to token.
                                   type: string
                                   maxLength: 253
                                   x-kubernetes-validations:
@@ -3600,7 +3602,8 @@ spec:
                           maxLength: 4096
                       tls:
                         description: Serve HTTPS at the Ingress. Defaults to the certificate of spec.gateway.tls. If both
-                          are omitted, the Ingress serves plain HTTP.
+                          are omitted, the Ingress serves plain HTTP. Set it if an annotation asks cert-manager for a certificate,
+                          which would otherwise overwrite the certificate of the gateways.
                         type: object
                         properties:
                           secretRef:
@@ -4735,8 +4738,8 @@ spec:
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
-                          reserved.
+                        description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
+                          are reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -4747,7 +4750,8 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
+                        description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -5339,14 +5343,13 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Key of the entry in the Secret that holds the value.
+                                      description: Key of the entry in the Secret that holds the value. Defaults to token.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
                                       - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
                                         message: 'is not a valid Secret or ConfigMap key: use letters, digits, ''-'', ''.''
                                           and ''_'''
-                                      default: token
                             alertmanager:
                               description: Send alerts to a Prometheus Alertmanager through its API v2. Give the base URL,
                                 without /api/v2/alerts. The key in secretRef is sent as a bearer token.
@@ -5373,14 +5376,13 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Key of the entry in the Secret that holds the value.
+                                      description: Key of the entry in the Secret that holds the value. Defaults to token.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
                                       - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
                                         message: 'is not a valid Secret or ConfigMap key: use letters, digits, ''-'', ''.''
                                           and ''_'''
-                                      default: token
                           x-kubernetes-validations:
                           - rule: '[has(self.log), has(self.event), has(self.webhook), has(self.alertmanager)].filter(x, x).size()
                               == 1'
@@ -5867,6 +5869,15 @@ spec:
                 format: int32
                 minimum: 0
                 maximum: 1000000
+              undeclaredModules:
+                description: Ids of the active modules that neither a WorldModule nor the genesis declares. At most 64 are
+                  listed.
+                type: array
+                maxItems: 64
+                x-kubernetes-list-type: atomic
+                items:
+                  type: string
+                  maxLength: 256
               reconcile:
                 description: Result of the latest revocation reconciliation, which compares the validators' lists of revoked
                   keys. Its times are updated only when another part of the status changes; `agentworld revocations status`

@@ -107,8 +107,9 @@ spec:
                 - rule: self == oldSelf
                   message: 'a WorldModule cannot be moved to another World: create a new WorldModule for that World'
               moduleId:
-                description: Id of the module in the world, which the source must build to. Defaults to the name of this resource.
-                  Immutable.
+                description: Id of the module in the world, which the source must build to. Immutable. For Python, it defaults
+                  to the name of the entry, such as town for town.py, and stays once the module is deployed. For WebAssembly,
+                  it defaults to the name of this resource.
                 type: string
                 maxLength: 63
                 x-kubernetes-validations:
@@ -165,7 +166,7 @@ spec:
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'Current conditions of the WorldModule: Ready, Reconciling and Stalled.'
+                description: 'Current conditions of the WorldModule: Ready, Reconciling, Stalled and Degraded.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map

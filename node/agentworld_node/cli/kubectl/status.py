@@ -12,6 +12,7 @@ from agentworld_client.status import StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE
 from agentworld_control.health import is_expected
+from agentworld_control.modules.naming import choose_module_id
 from agentworld_node.supervisor.status import (
     MembershipKeyState,
     MemberState,
@@ -79,6 +80,7 @@ def build_world_state(
         ),
         keys=tuple(_key_state(item) for item in members if item["kind"] == "MembershipKey"),
         modules=tuple(_module_state(item) for item in members if item["kind"] == "WorldModule"),
+        undeclared_modules=tuple(status.get("undeclaredModules") or ()),
         revocations=tuple(
             RevocationState(
                 row["keyId"], row.get("reason", ""), row.get("appliedBy") or 0, tuple(row.get("pendingNodes") or ())
@@ -162,7 +164,7 @@ def _key_state(key: Mapping[str, Any]) -> MembershipKeyState:
 def _module_state(module: Mapping[str, Any]) -> ModuleState:
     """Build the state of a WorldModule. A status that describes an earlier spec is not shown."""
     name, status = str(module["metadata"]["name"]), module.get("status") or {}
-    module_id = module["spec"].get("moduleId") or name
+    module_id = choose_module_id(module)
     if status.get("observedGeneration") != module["metadata"]["generation"]:
         message = "the operator has not processed the latest change yet"
         return ModuleState(name=name, module_id=module_id, reason=reasons.DEPLOYING, message=message)

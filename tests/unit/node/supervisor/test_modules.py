@@ -9,7 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from agentworld_client.status import ActiveModule, FailingRule, NodeStatus
 from agentworld_control.modules.build import BuildFailed, NoBuildOutput
+from agentworld_node.cli.world_view import print_world
 from agentworld_node.supervisor import module_build, module_deployer, reconciler, restore, source_dirs
 from agentworld_node.supervisor.manifests import ManifestSet, RefusedManifests, parse_documents
 from agentworld_node.supervisor.module_store import ModuleStore
@@ -60,8 +62,9 @@ def test_a_directory_stands_in_for_the_config_map(tmp_path: Path, monkeypatch: p
         ([module(), source(), source("two")], "ConfigMap src: .*defined twice"),
         ([module(), {**source(), "data": {"town.py": 1}}], "must be a string"),
         ([module("other", moduleId="town"), source()], "already managed by WorldModule town"),
+        ([module("dev-town"), source()], "already managed by WorldModule town"),
         ([module(moduleId="city"), source()], "spec.moduleId"),
-        ([module("other", world="borealis"), source()], "spec.world"),
+        ([module("other", moduleId="other", world="borealis"), source()], "spec.world"),
     ],
 )
 def test_invalid_modules_are_refused(tmp_path: Path, documents: list[object], message: str) -> None:
@@ -71,7 +74,7 @@ def test_invalid_modules_are_refused(tmp_path: Path, documents: list[object], me
 
 
 def test_a_changed_source_configures_every_module_that_uses_it(tmp_path: Path) -> None:
-    apply(Supervisor(tmp_path), world(1), module(), module("lake"), source())
+    apply(Supervisor(tmp_path), world(1), module(), module("lake", moduleId="lake"), source())
     assert apply(Supervisor(tmp_path), module(), source()) == {"town": "unchanged"}
     assert apply(Supervisor(tmp_path), module(), source("two")) == {"town": "configured", "lake": "configured"}
 
@@ -154,3 +157,30 @@ async def test_a_module_without_a_quorum_has_the_same_reason_as_on_kubernetes(tm
     await supervisor._modules.run_pass(supervisor.state)
     (waiting,) = supervisor._modules.with_modules(supervisor.state).modules
     assert (waiting.phase, waiting.reason) == ("Progressing", "WorldNotReady")
+
+
+@pytest.mark.parametrize(("checkpoint", "expected"), [("", "lake"), ("deployed", "town")])
+def test_the_id_follows_the_entry_until_the_module_is_deployed(tmp_path: Path, checkpoint: str, expected: str) -> None:
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1), module("dev-town"), source())
+    assert [*supervisor._modules._manifests()] == ["town"]
+    ModuleStore(WorldDir(tmp_path)).update("town", name="dev-town", checkpoint=checkpoint)
+    apply(supervisor, module("dev-town", source={"configMapRef": {"name": "src"}, "entry": "lake.py"}), source())
+    assert [*supervisor._modules._manifests()] == [expected]
+
+
+async def test_failing_and_undeclared_modules_are_shown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(module_build, "build_source", Mock(side_effect=BuildFailed("town.py:3")))
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1), module(), source())
+    town = ActiveModule(module_id="town", version="1", failing_rules=(FailingRule(trigger="beat", code="trap"),))
+    status = NodeStatus(sync_state="in_sync", modules=(ActiveModule(module_id="looks", version="1"), town))
+    supervisor._modules.observe(Mock(statuses={"a": status}, topology=supervisor._declared.topology(), genesis=None))
+    await supervisor._modules.run_pass(supervisor.state)
+    state = WorldState.from_dict(dataclasses.asdict(supervisor._modules.with_modules(supervisor.state)))
+    assert state.modules[0].failure.startswith("module town 1: beats fail with trap.")
+    assert (state.undeclared_modules, state.problems) == (("looks",), ())
+    print_world(state)
+    assert "no manifest declares them: looks." in " ".join(capsys.readouterr().out.split())

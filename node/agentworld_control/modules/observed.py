@@ -1,0 +1,104 @@
+"""The active modules of a world as its nodes report them, for the operator and the supervisor.
+
+A control plane's own records can be lost, and say nothing about whether the rules work. These reports cover both gaps.
+Nothing here makes a resource unready, because any player can make a faulty rule fail, and because modules may be
+published without a manifest.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from agentworld_client.status import ActiveModule, NodeStatus
+from agentworld_client.util.text import listing
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import Condition, StoredConditions, true
+from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.resources import World
+from agentworld_core.messages import Genesis, manifest_of, split_modules
+
+MAX_DESCRIBED_FAILURES = 4
+_FAILURE_REMEDY = "Correct the rules; `agentworld events module.call_failed` shows the full errors"
+_VIEW_REMEDY = "The log of a gateway has the full error of a view"
+
+
+@dataclass(frozen=True)
+class ObservedModules:
+    """The modules that are active at ``height``, by id."""
+
+    height: int
+    active: Mapping[str, ActiveModule]
+
+
+def observe_modules(statuses: Mapping[str, NodeStatus]) -> ObservedModules | None:
+    """Merge the reports of the nodes that are in sync. Return None if none of them reports its modules.
+
+    The failures of all nodes count. Only a gateway runs views, and a new node has not seen the earlier blocks.
+    """
+    current = [status for _, status in sorted(statuses.items()) if status.in_sync and status.modules is not None]
+    if not current:
+        return None
+    newest = max(current, key=lambda status: status.head.height)
+    reports = [module for status in current for module in status.modules or ()]
+    active = {}
+    for module in newest.modules or ():
+        same_version = [report for report in reports if _activation(report) == _activation(module)]
+        rules = dict.fromkeys(rule for report in same_version for rule in report.failing_rules)
+        active[module.module_id] = dataclasses.replace(module, failing_rules=tuple(rules))
+    return ObservedModules(newest.head.height, active)
+
+
+def _activation(module: ActiveModule) -> tuple[str, str, int]:
+    return module.module_id, module.version, module.since_height
+
+
+def describe_failures(modules: Iterable[ActiveModule]) -> str:
+    """Return a message about the failing rules of modules, or an empty string if there are none."""
+    failing = [module for module in modules if module.failing_rules]
+    if not failing:
+        return ""
+    per_module = max(1, MAX_DESCRIBED_FAILURES // len(failing))
+    parts = []
+    for module in failing[:MAX_DESCRIBED_FAILURES]:
+        texts = [rule.describe() for rule in module.failing_rules[:per_module]]
+        if omitted := module.failing_rules[per_module:]:
+            texts.append(f"and {len(omitted)} more")
+        parts.append(f"module {module.module_id} {module.version}: {'; '.join(texts)}")
+    if others := [module.module_id for module in failing[MAX_DESCRIBED_FAILURES:]]:
+        parts.append(f"Rules also fail in {listing(others)}")
+    parts.append(_FAILURE_REMEDY)
+    if any(rule.trigger == "view" for module in failing for rule in module.failing_rules):
+        parts.append(_VIEW_REMEDY)
+    return ". ".join(parts)
+
+
+def check_rules(statuses: Mapping[str, NodeStatus], before: StoredConditions) -> Iterator[Condition]:
+    """Yield the World's condition RulesFailing if rules fail. It stays as it is while no node is in sync."""
+    observed = observe_modules(statuses)
+    if observed is not None:
+        message = describe_failures(observed.active.values())
+    elif any(status.in_sync for status in statuses.values()):
+        message = ""  # these nodes are too old to report their modules, so they would never end the condition
+    else:
+        message = before.get(reasons.RULES_FAILING, {}).get("message", "")
+    if message:
+        yield true(reasons.RULES_FAILING, reasons.RULES_FAILING, message)
+
+
+def find_undeclared(
+    observed: ObservedModules, world: World, *, genesis: Genesis | None, managed: Collection[str] = ()
+) -> list[str]:
+    """Return the ids of the active modules that are neither genesis modules nor ``managed`` by a WorldModule."""
+    declared = {*managed, *(module.module_id for module in world.spec.genesis.modules)}
+    if genesis is not None:
+        declared |= {str(manifest_of(module, "module")["module_id"]) for module in split_modules(genesis.modules)[0]}
+    return sorted(observed.active.keys() - declared)
+
+
+def describe_undeclared(module_ids: Collection[str]) -> str:
+    """Return a message about active modules that no manifest declares."""
+    return (
+        f"these modules are active, but no manifest declares them: {listing(sorted(module_ids), limit=20)}. If that is"
+        " not intended, create a WorldModule, or run `agentworld module deactivate MODULE --reason TEXT`"
+    )
