@@ -24,7 +24,7 @@ from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError, NotLeading
 from agentworld_operator.fence import check_fence
 from agentworld_operator.modules import build, reconcile
-from agentworld_operator.modules.store import MODULE_LABEL
+from agentworld_operator.resources.module_records import MODULE_LABEL
 from agentworld_operator.resources.objects import files_of
 from tests.counter import CODE, MANIFEST
 from tests.unit.operator import test_objects
@@ -54,6 +54,8 @@ class Cluster:
 
     def apply(self, name: str = "town", source: str = "src", **spec: Any) -> None:
         files = {"configMapRef": {"name": source}, "entry": "town.py"}
+        if name != "town":
+            spec = {"moduleId": name, **spec}
         self.harness.apply("WorldModule", name, world="aurora", source=files, **spec)
 
     def write_source(self, text: str, name: str = "src") -> None:
@@ -229,7 +231,7 @@ async def test_a_failed_pod_is_reported_deleted_and_retried(cluster: Cluster, st
     await cluster.once()
     cluster.harness.now_ms += 301_000
     await cluster.settle()
-    assert (cluster.state(), cluster.builds, cluster.objects()) == ("Stalled BuildFailed", 1, [RECORD])
+    assert (cluster.state(), cluster.builds, cluster.objects()) == ("Reconciling BuildFailed", 1, [RECORD])
     assert expected in cluster.message
     cluster.pod_status = {"phase": "Succeeded"}
     cluster.harness.now_ms += build.RETRY_MS
@@ -256,7 +258,7 @@ async def test_unusable_output_is_not_deployed(
     monkeypatch.setattr(build, "MAX_STORED_BYTES", 10)
     cluster.write_source(source)
     await cluster.settle()
-    assert (cluster.state(), cluster.calls) == ("Stalled BuildFailed", [])
+    assert (cluster.harness.condition("WorldModule", "town", "Ready"), cluster.calls) == (("False", "BuildFailed"), [])
     assert expected in cluster.message
 
 
@@ -266,7 +268,7 @@ async def test_a_quota_refusal_is_reported_until_it_ends(cluster: Cluster) -> No
     cluster.kube.remove("Pod", name)
     cluster.kube.forbidden = [f"create Pod {name}"]
     await cluster.once()
-    assert cluster.state() == "Stalled ObjectsRefused"
+    assert cluster.state() == "Reconciling ObjectsRefused"
     cluster.kube.forbidden = []
     await cluster.settle()
     assert cluster.state() == "Ready Active"
@@ -288,6 +290,8 @@ async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster: Clu
     await cluster.settle()
     cluster.kube.merge("ConfigMap", "src", {"data": None})
     await cluster.settle()
+    cluster.harness.now_ms += 31_000
+    await cluster.settle()
     assert cluster.state() == "Stalled SourceMissing"
     cluster.kube.remove("ConfigMap", "src")
     await cluster.settle()
@@ -301,14 +305,14 @@ async def test_the_older_of_two_resources_wins_and_hands_over_without_deactivati
     await cluster.settle()
     cluster.apply("another", moduleId="town")
     await cluster.settle()
-    assert (cluster.state(), cluster.state("another")) == ("Ready Active", "Stalled DuplicateModule")
+    assert (cluster.state(), cluster.state("another")) == ("Ready Active", "Reconciling DuplicateModule")
     cluster.kube.remove("WorldModule", "town")
     await cluster.settle()
     assert (cluster.state("another"), cluster.harness.events("Inactive")) == ("Ready Active", [])
 
 
 @pytest.mark.parametrize(
-    ("spec", "state"), [({"paused": True}, ""), ({"hibernated": True}, ""), ({"unknown": 1}, "Stalled InvalidSpec")]
+    ("spec", "state"), [({"paused": True}, ""), ({"hibernated": True}, ""), ({"unknown": 1}, "Reconciling InvalidSpec")]
 )
 async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster: Cluster, spec: Object, state: str) -> None:
     cluster.harness.apply("World", "aurora", **spec)
@@ -396,7 +400,7 @@ async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cl
     cluster.apply("lake")
     cluster.obstacles["lake"] = ValueError("secret")
     await cluster.settle()
-    assert (cluster.state("lake"), cluster.state()) == ("Stalled ReconcileFailed", "Ready Active")
+    assert (cluster.state("lake"), cluster.state()) == ("Reconciling ReconcileFailed", "Ready Active")
     assert "secret" not in str(cluster.harness.status("WorldModule", "lake"))
     cluster.obstacles["lake"] = NotLeading()
     with pytest.raises(NotLeading):
