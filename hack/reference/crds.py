@@ -233,6 +233,16 @@ def field_schema(field: Field, path: str, root_rules: list[dict[str, str]]) -> d
     return schema
 
 
+def without_defaults(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return a schema in which neither the value nor a nested field has a default. The parser applies them instead."""
+    result = {keyword: value for keyword, value in schema.items() if keyword != "default"}
+    if "properties" in schema:
+        result["properties"] = {name: without_defaults(child) for name, child in schema["properties"].items()}
+    if "items" in schema:
+        result["items"] = without_defaults(schema["items"])
+    return result
+
+
 def without_empty(schema: dict[str, Any]) -> dict[str, Any]:
     """Return a schema without the keywords whose value is None or an empty list or dict."""
     return {keyword: value for keyword, value in schema.items() if value not in (None, [], {})}
@@ -254,6 +264,9 @@ def schema_of_check(check: Check, path: str, root_rules: list[dict[str, str]]) -
         item = without_empty(schema_of_check(check.nested, f"{path}[]", root_rules))
         if isinstance(check.nested.nested, type):
             item = {"description": class_description(check.nested.nested), **item}
+        if schema["type"] == "array" and schema.get("x-kubernetes-list-type") != "map":
+            # Such a list is replaced as a whole, so Argo CD would show a default in it as a permanent difference.
+            item = without_defaults(item)
         schema["items" if schema["type"] == "array" else "additionalProperties"] = item
     elif check.nested is not None:
         schema |= object_schema(check.nested, path, root_rules)

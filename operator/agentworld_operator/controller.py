@@ -27,7 +27,7 @@ from agentworld_operator.fence import fenced
 from agentworld_operator.kube import OWN_KINDS, REQUIRED_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
 from agentworld_operator.modules.controller import ModuleController
-from agentworld_operator.plan.pod_state import is_status_current
+from agentworld_operator.plan.pod_state import is_status_current, phase_of
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
@@ -538,7 +538,7 @@ def _digest(kind: str, obj: Mapping[str, Any]) -> tuple[object, ...]:
         containers = [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]
         waiting = [(item.get("state") or {}).get("waiting") for item in containers]
         conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]
-        return (*common, status.get("phase"), status.get("podIP"), str(conditions), str(waiting))
+        return (*common, phase_of(obj), status.get("podIP"), str(conditions), str(waiting))
     if kind == "Deployment":
         # The conditions show whether the Deployment can create its pods.
         conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]

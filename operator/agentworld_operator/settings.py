@@ -10,7 +10,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE, IdentityGrant, parse_grants
-from agentworld_operator.plan.pods import USER_ID, Image
+from agentworld_operator.plan.pod_base import USER_ID, Image
 from agentworld_operator.plan.services import API_SERVER_PORTS
 
 DEFAULT_IMAGE = Image(reference="agent-world/node:latest")

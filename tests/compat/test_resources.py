@@ -36,6 +36,13 @@ SINCE_THE_FIRST = tuple(
     [f"{place}: default " for place in CHANGED_DEFAULTS] + [f"{place}: an API server" for place in SECOND_RELEASE]
 )
 
+PARSER_DEFAULTS = (
+    "world.spec.gateway.replicas: default was 1, is None",
+    "world.spec.revocation.delivery.sinks[].alertmanager.secretRef.key: default was 'token', is None",
+    "world.spec.revocation.delivery.sinks[].webhook.secretRef.key: default was 'token', is None",
+)
+"""Defaults that the API server no longer stores. Every operator applies the same ones when it parses a manifest."""
+
 STATUS_DEFAULT = "status: default was None, is {'observedGeneration': 0}"
 """The default that makes deployment tools wait for a new resource. Manifests have no status, so it changes none."""
 
@@ -78,7 +85,9 @@ def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Pa
         for old in before["spec"]["versions"]:
             new = next(item for item in now["spec"]["versions"] if item["name"] == old["name"])
             found = breaks(old["schema"]["openAPIV3Schema"], new["schema"]["openAPIV3Schema"], kind)
-            broken = [line for line in found if not line.startswith(accepted) and line != f"{kind}.{STATUS_DEFAULT}"]
+            broken = [
+                line for line in found if not line.startswith((*accepted, *PARSER_DEFAULTS, f"{kind}.{STATUS_DEFAULT}"))
+            ]
             assert not broken, "\n".join(broken)
 
 

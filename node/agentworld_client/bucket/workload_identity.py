@@ -20,6 +20,7 @@ import aiohttp
 
 from agentworld_client.util.ca_bundle import create_tls_context
 from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.world_spec import aws_domain
 
 ROLE_VARIABLE, FILE_VARIABLE = "AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"
 ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_STS", "AWS_STS_ENDPOINT")
@@ -119,7 +120,8 @@ def find_identity(environment: Mapping[str, str], region: str, *, ca_bundle: str
     if missing := [name for name in (ROLE_VARIABLE, FILE_VARIABLE) if name not in values]:
         raise WorkloadIdentityError(
             f"the environment lacks {' and '.join(missing)}; on EKS, annotate the ServiceAccount with"
-            " eks.amazonaws.com/role-arn (serviceAccountAnnotations), and elsewhere set both variables"
+            " eks.amazonaws.com/role-arn (serviceAccountAnnotations), and elsewhere set both variables. If the"
+            " annotation is already set, delete the pod, because EKS adds the variables only when it admits a pod"
         )
     endpoints = [values[name] for name in ENDPOINT_VARIABLES if name in values]
     return _shared_identity(
@@ -133,6 +135,6 @@ def find_identity(environment: Mapping[str, str], region: str, *, ca_bundle: str
 
 def _aws_endpoint(region: str) -> str:
     # The region may come from a manifest, which must not be able to direct the token to another host.
-    if not re.fullmatch("[a-z]{2}(-[a-z]+)+-[0-9]+", region):
+    if not re.fullmatch("([a-z]{2}|eusc)(-[a-z]+)+-[0-9]+", region):
         raise WorkloadIdentityError(f"the region is not an AWS region; correct it, or set {ENDPOINT_VARIABLES[0]}")
-    return f"https://sts.{region}.amazonaws.com" + (".cn" if region.startswith("cn-") else "")
+    return f"https://sts.{region}.{aws_domain(region)}"

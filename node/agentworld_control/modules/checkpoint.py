@@ -7,6 +7,7 @@ import json
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import EMPTY_HASH
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import WorldModule
 
@@ -34,6 +35,16 @@ class Checkpoint:
 def revision_of(resource: WorldModule, source_hash: str) -> str:
     """Return the revision that a WorldModule asks for. A new revision overrides drift and a rejection."""
     return source_hash + resource.metadata.annotations.get(REAPPLY_ANNOTATION, "")
+
+
+def is_same_revision(stored: str, requested: str) -> bool:
+    """Return whether a revision equals the stored one, or only lacks its value of the reapply annotation.
+
+    Both have the form ``CODE_HASH/`` followed by the result of ``revision_of``. The removal of the annotation, for
+    example by Flux, requests nothing, so it must not override drift or a rejection.
+    """
+    lacks_annotation = len(requested.partition("/")[2]) == len(EMPTY_HASH)
+    return stored.startswith(requested) if lacks_annotation else stored == requested
 
 
 def parse_checkpoint(text: str) -> Checkpoint:

@@ -17,7 +17,7 @@ from agentworld_client.proposal_diff import changes_for_clients
 from agentworld_client.submit import Agent
 from agentworld_control.conditions import DRIFTED
 from agentworld_control.modules.build import BuiltModule
-from agentworld_control.modules.checkpoint import Checkpoint, parse_checkpoint
+from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision, parse_checkpoint
 from agentworld_control.modules.ledger import Target, read_ledger
 from agentworld_control.modules.plan import Action, Deployment, Helper, attempt_fingerprint, plan_deployment
 from agentworld_core.errors import Busy
@@ -139,7 +139,7 @@ async def _converge(
 async def _load_checkpoint(client: GatewayClient, stored: str, *, revision: str) -> Checkpoint:
     """Return the stored checkpoint of ``revision``, or a new one that keeps only the ownership of the module."""
     previous = parse_checkpoint(stored)
-    if previous.revision == revision:
+    if is_same_revision(previous.revision, revision):
         return previous
     # The proposal may have been applied after the checkpoint was stored.
     proposal = await read_record(client, ProposalRecord, previous.proposal) if previous.proposal else None

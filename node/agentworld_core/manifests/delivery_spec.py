@@ -42,7 +42,8 @@ class SecretEntry(SecretName):
 
     KIND: ClassVar[str] = "Secret"
 
-    key: Annotated[str, entry_name] = "token"  #: Key of the entry in the Secret that holds the value.
+    #: Key of the entry in the Secret that holds the value. Defaults to token.
+    key: Annotated[str, entry_name] = "token"
 
     @property
     def file_name(self) -> str:

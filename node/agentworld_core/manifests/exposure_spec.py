@@ -102,7 +102,8 @@ class IngressSpec:
     #: backend protocol, the read timeout and the maximum request size.
     annotations: Annotated[Mapping[str, str], object_annotations()] = dataclasses.field(default_factory=dict)
     #: Serve HTTPS at the Ingress. Defaults to the certificate of spec.gateway.tls. If both are omitted, the Ingress
-    #: serves plain HTTP.
+    #: serves plain HTTP. Set it if an annotation asks cert-manager for a certificate, which would otherwise overwrite
+    #: the certificate of the gateways.
     tls: IngressTlsSpec | None = None
 
 

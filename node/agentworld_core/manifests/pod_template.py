@@ -126,9 +126,10 @@ class PodTemplate:
         items(passthrough(SpreadConstraint), 8, unique_by=["topologyKey", "whenUnsatisfiable"]),
     ] = ()
     priority_class_name: Annotated[str, text(253)] = ""  #: Name of the PriorityClass of the pod.
-    #: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are reserved.
+    #: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/ are
+    #: reserved.
     pod_labels: Annotated[Mapping[str, str], _custom_labels] = dataclasses.field(default_factory=dict)
-    #: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
+    #: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is reserved.
     pod_annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(default_factory=dict)
     #: Annotations for the pod's ServiceAccount, such as eks.amazonaws.com/role-arn. A change replaces the pod.
     service_account_annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(

@@ -159,7 +159,14 @@ class SequencerSpec:
             raise InvalidField(error.message, field=field, value=value, remedy=remedy) from None
 
 
-_REGION = re.compile(r"[/.]s3[.-](?:dualstack\.)?([a-z]{2}(?:-[a-z]+)+-\d+|[a-z]{2}-[a-z]{3}(?=\.scw\.cloud))\.")
+def aws_domain(region: str) -> str:
+    """Return the domain of the AWS partition that a region belongs to."""
+    return {"cn": "amazonaws.com.cn", "eusc": "amazonaws.eu"}.get(region.partition("-")[0], "amazonaws.com")
+
+
+_REGION = re.compile(
+    r"[/.]s3[.-](?:dualstack\.)?((?:[a-z]{2}|eusc)(?:-[a-z]+)+-\d+|[a-z]{2}-[a-z]{3}(?=\.scw\.cloud))\."
+)
 """Matches the region in a host name such as s3.eu-central-1.wasabisys.com.
 
 Except at Scaleway, the region must end in a number. Otherwise any hyphenated name could be mistaken for a region.
@@ -251,8 +258,7 @@ class ObjectStoreSpec:
     @property
     def url(self) -> str:
         """The base URL for requests, without a path. Without ``path_style``, the host name includes the bucket."""
-        domain_suffix = ".cn" if self.region.startswith("cn-") else ""
-        url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.amazonaws.com{domain_suffix}"
+        url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.{aws_domain(self.region)}"
         return url if self.path_style else url.replace("://", f"://{self.bucket}.", 1)
 
     @property
@@ -418,11 +424,15 @@ class RateLimitSpec:
     burst: Annotated[int, integer(1, MAX_RATE)] = 0
 
 
+MAX_FOLLOWERS = 100
+"""The greatest number of gateways, and of observers, that a World may declare."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class FollowerSpec:
     """The settings of a group of identical non-voting nodes (gateways or observers) and of their Service."""
 
-    replicas: Annotated[int, integer(0, 100)] = 1  #: Number of pods to run.
+    replicas: Annotated[int, integer(0, MAX_FOLLOWERS)] = 1  #: Number of pods to run.
     service: ServiceSpec = ServiceSpec()  #: Service that exposes these pods.
     #: Template for these pods.
     template: Annotated[FollowerTemplate, section(FollowerTemplate, default=None)] = dataclasses.field(
@@ -452,6 +462,9 @@ _host_name = matching(
 class GatewaySpec(FollowerSpec):
     """The settings of the gateways, the non-voting nodes that serve the HTTP API and accept actions from clients."""
 
+    #: Number of pods to run. If omitted, one pod is started, and a HorizontalPodAutoscaler may scale the Deployment
+    #: <world>-gateway.
+    replicas: Annotated[int, integer(0, MAX_FOLLOWERS), NoServerDefault()] = 1
     #: Limit on the rate at which one token, or one address without a token, may submit actions to one node. Each
     #: action in a request counts, but reads and actions signed by governance keys do not. The default is no limit.
     rate_limit: RateLimitSpec | None = None
@@ -480,7 +493,7 @@ class GatewaySpec(FollowerSpec):
 class ObserversSpec(FollowerSpec):
     """The settings of the observers, the non-voting nodes that follow the world and do not accept actions."""
 
-    replicas: Annotated[int, integer(0, 100)] = 0  #: Number of pods to run.
+    replicas: Annotated[int, integer(0, MAX_FOLLOWERS)] = 0  #: Number of pods to run.
     #: Service that exposes these pods. With the type NodePort or LoadBalancer, it also exposes the peer port, so that
     #: observers outside the cluster can follow the world.
     service: ObserverServiceSpec = ObserverServiceSpec()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from functools import partial
 
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
@@ -17,12 +18,14 @@ from agentworld_control.modules.build import (
 )
 from agentworld_control.modules.status import Blocked
 from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import World, WorldModule
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.modules import build_pod
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
+from agentworld_operator.plan.pod_state import BUILD_CONTAINER, phase_of
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.resources.objects import Object, is_deleting, name_of
+from agentworld_operator.resources.objects import Object, digest_of, is_deleting, name_of
 from agentworld_operator.resources.status import milliseconds_of
 
 log = logging.getLogger(__name__)
@@ -60,8 +63,7 @@ class ModuleBuild:
                 return decode_build_output(record.build, self._module_id)
             except BuildFailed as error:
                 log.warning("rebuilding the corrupt Secret %s: %s", self.store.record_name(self._module_id), error)
-        image = self.context.settings.image
-        desired = build_pod.create_build_pod(self.world, self.module, source_hash=self.source_hash, image=image)
+        desired = self._create_pod(record.failed_build)
         if record.failed_build != name_of(desired):
             return await self._run(desired)
         if record.retry_time and milliseconds_of(record.retry_time) <= self.context.now_ms():
@@ -71,13 +73,26 @@ class ModuleBuild:
                 return result
         return _failed(record.failure)
 
+    def _create_pod(self, failed_build: str) -> Object:
+        """Return the desired build pod. A new value of the reapply annotation gives it a new name.
+
+        The removal of the annotation requests nothing, so a running or failed build of the same inputs stays current.
+        """
+        image = self.context.settings.image
+        create = partial(build_pod.create_build_pod, self.world, self.module, source_hash=self.source_hash, image=image)
+        if value := self.module.metadata.annotations.get(REAPPLY_ANNOTATION):
+            return create(request=f"-{digest_of(value)[:8]}")
+        prefix = name_of(create())
+        names = [*(name for name, pod in self.store.pods.items() if not is_deleting(pod)), failed_build]
+        return create(request=next((name.removeprefix(prefix) for name in names if name.startswith(prefix)), ""))
+
     async def _run(self, desired: Object) -> BuiltModule | Blocked:
         pod = self.store.pods.get(name_of(desired))
         if pod is None:
             return await self._start(desired)
         if is_deleting(pod):
             return Blocked(reason=reasons.BUILDING, message=f"waiting for the deletion of pod {name_of(pod)}")
-        phase = (pod.get("status") or {}).get("phase")
+        phase = phase_of(pod)
         if phase == "Succeeded":
             return await self._collect(pod)
         if phase == "Failed" or self._is_overdue(pod):
@@ -95,6 +110,7 @@ class ModuleBuild:
             return Blocked(reason=reasons.BUILDING, message="waiting for other builds of this World to finish")
         # If a quota has no room for the record, fail now. Otherwise each result would be lost and built again.
         await self.store.update_record(self._module_id)
+        await self.context.kube.apply(build_pod.create_build_account(self.world))
         if self.world.spec.network.network_policy:
             await self.context.kube.apply(build_pod.create_build_policy(self.world))
         metadata = module_metadata(self.world.metadata, name_of(desired), self._module_id)
@@ -106,7 +122,7 @@ class ModuleBuild:
         """Read the result from the log of a finished pod, and store it."""
         try:
             output = await self.context.kube.read_log(
-                self.world.metadata.namespace, name_of(pod), container=build_pod.CONTAINER, limit=MAX_OUTPUT_BYTES
+                self.world.metadata.namespace, name_of(pod), container=BUILD_CONTAINER, limit=MAX_OUTPUT_BYTES
             )
         except KubernetesError as error:
             message = f"failed to read the log of the build pod: {error}"

@@ -1,11 +1,12 @@
 """Create and interpret the pod that builds a module.
 
-A build runs the user's code. The pod therefore has no ServiceAccount token, no Secret and no network, and takes only
-its resources and its placement from a pod template.
+A build runs the user's code. The pod therefore has no ServiceAccount token and no network, and gets none of the
+variables and volumes of its pod template.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,15 +14,15 @@ from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import build_arguments
 from agentworld_control.modules.status import Blocked
 from agentworld_core.manifests.fields import parse_quantity
-from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
-from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.resources import World, WorldModule
-from agentworld_operator.modules.store import MODULE_WORLD_LABEL, module_metadata
-from agentworld_operator.plan import pods
-from agentworld_operator.plan.pod_state import read_pod_state
-from agentworld_operator.resources.objects import Object, digest_of, name_of
+from agentworld_operator.modules.store import module_metadata
+from agentworld_operator.plan.helper_pods import as_helper, build_service_account, choose_template
+from agentworld_operator.plan.pod_base import TMP_VOLUME, Image, build_pod
+from agentworld_operator.plan.pod_state import BUILD_CONTAINER, main_status, phase_of, read_pod_state
+from agentworld_operator.plan.pods import image_of
+from agentworld_operator.resources.module_records import MODULE_WORLD_LABEL
+from agentworld_operator.resources.objects import COMPONENT_LABEL, INSTANCE_LABEL, Object, digest_of, name_of
 
-CONTAINER = "build"
 DEADLINE_SECONDS = 300
 """The time limit of a build pod, which includes pulling its image."""
 
@@ -31,50 +32,43 @@ _DEFAULT_LIMITS = {"cpu": "1", "memory": "1Gi"}
 _USAGE_EXIT_CODE = 2
 
 
-def create_build_pod(world: World, module: WorldModule, *, source_hash: str, image: pods.Image) -> Object:
+def create_build_pod(world: World, module: WorldModule, *, source_hash: str, image: Image, request: str = "") -> Object:
     """Return the pod that builds a module. It mounts a ConfigMap of its own name, which is a snapshot of the source.
 
-    The name covers all inputs, so a change of any of them replaces the pod.
+    The name covers all inputs, so a change of any of them replaces the pod. It ends with ``request``, which tells
+    builds of the same inputs apart.
     """
-    template, _ = _choose_template(world)
+    template, _ = choose_template(world)
+    template = dataclasses.replace(template, resources=_limited_resources(template.resources))
     container = {
-        "name": CONTAINER,
-        "image": world.spec.image.reference(image.reference),
-        "imagePullPolicy": world.spec.image.pull_policy or image.pull_policy,
+        "name": BUILD_CONTAINER,
         "args": build_arguments(_SOURCE_DIR, module.spec.source.entry, module.spec.parameters),
-        "env": [{"name": "HOME", "value": _TMP_DIR}, {"name": "LOGNAME", "value": "agentworld"}],
-        "resources": _limited_resources(template.resources),
-        "securityContext": pods.CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [
             {"name": "source", "mountPath": _SOURCE_DIR, "readOnly": True},
-            {"name": "tmp", "mountPath": _TMP_DIR},
+            {"name": TMP_VOLUME["name"], "mountPath": _TMP_DIR},
         ],
     }
     spec: Object = {
-        "hostname": CONTAINER,
+        "hostname": "build",
+        "serviceAccountName": _shared_name(world),
         "restartPolicy": "Never",
         "activeDeadlineSeconds": DEADLINE_SECONDS,
         "terminationGracePeriodSeconds": 1,
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "securityContext": pods.pod_security(image.user_id),
         "containers": [container],
-        "imagePullSecrets": [{"name": secret.name} for secret in world.spec.image.pull_secrets],
-        "nodeSelector": dict(template.node_selector),
-        "tolerations": list(template.tolerations),
-        "affinity": {key: value for key, value in template.affinity.items() if key == "nodeAffinity"},
     }
-    digest = digest_of([source_hash, spec, module.metadata.annotations.get(REAPPLY_ANNOTATION, "")])
-    name = f"{world.name}.build.{module.spec.module_id}.{digest}"
-    spec["volumes"] = [
-        {"name": "source", "configMap": {"name": name, "defaultMode": 0o444}},
-        {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
-    ]
-    metadata = module_metadata(world.metadata, name, module.spec.module_id)
-    metadata["labels"] |= pods.NO_MESH_LABELS
-    metadata["annotations"] = {**pods.NO_MESH_ANNOTATIONS, **pods.NO_DATA_ANNOTATIONS}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+    metadata = module_metadata(world.metadata, "", module.spec.module_id)
+    metadata["labels"] |= {COMPONENT_LABEL: "build", INSTANCE_LABEL: world.name}
+    pod = as_helper(build_pod(world, template, image=image, metadata=metadata, spec=spec))
+    name = f"{_shared_name(world)}.{module.spec.module_id}.{digest_of([source_hash, pod])}{request}"
+    pod["metadata"]["name"] = name
+    pod["spec"]["volumes"] = [{"name": "source", "configMap": {"name": name, "defaultMode": 0o444}}, TMP_VOLUME]
+    return pod
+
+
+def create_build_account(world: World) -> Object:
+    """Return the ServiceAccount of a World's build pods."""
+    return build_service_account(module_metadata(world.metadata, _shared_name(world)))
 
 
 def create_build_policy(world: World) -> Object:
@@ -82,7 +76,7 @@ def create_build_policy(world: World) -> Object:
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
-        "metadata": module_metadata(world.metadata, f"{world.name}.build"),
+        "metadata": module_metadata(world.metadata, _shared_name(world)),
         "spec": {
             "podSelector": {"matchLabels": {MODULE_WORLD_LABEL: world.name}},
             "policyTypes": ["Ingress", "Egress"],
@@ -90,27 +84,24 @@ def create_build_policy(world: World) -> Object:
     }
 
 
-def _choose_template(world: World) -> tuple[PodTemplate, str]:
-    """Return the pod template that places and sizes a World's build pods, and its name for messages."""
-    if world.spec.gateway.replicas:
-        return world.spec.gateway.template, "spec.gateway.template of the World"
-    return world.spec.validators.template, "spec.validators.template of the World"
+def _shared_name(world: World) -> str:
+    return f"{world.name}.build"
 
 
 def _limited_resources(resources: Mapping[str, Any]) -> Object:
-    """Return a template's CPU and memory, which the namespace's LimitRange admits, with a limit for each."""
-    requests, limits = {}, {}
+    """Return a template's resources, with a limit for CPU and for memory if it has none."""
+    requests, limits = dict(resources.get("requests") or {}), dict(resources.get("limits") or {})
     for name, default in _DEFAULT_LIMITS.items():
-        limit = (resources.get("limits") or {}).get(name)
+        limit = limits.get(name)
         # Without an explicit request, Kubernetes would reserve the whole default limit.
-        requests[name] = (resources.get("requests") or {}).get(name, limit or "0")
+        requests.setdefault(name, limit or "0")
         limits[name] = limit or max(default, str(requests[name]), key=lambda amount: parse_quantity(amount) or 0)
     return {"requests": requests, "limits": limits}
 
 
 def describe_progress(world: World, pod: Object) -> Blocked:
     """Return the state of a build pod that has not finished."""
-    state = read_pod_state(name_of(pod), pod, template=_choose_template(world)[1])
+    state = read_pod_state(name_of(pod), pod, template=choose_template(world)[1])
     if state.reason:
         return Blocked(reason=reasons.BUILDING, message=state.message)
     return Blocked(reason=reasons.BUILDING, message=f"pod {name_of(pod)} is building the module")
@@ -118,17 +109,16 @@ def describe_progress(world: World, pod: Object) -> Blocked:
 
 def describe_failure(world: World, pod: Object) -> str:
     """Return the cause and the remedy for a build pod that has failed or has run out of time."""
-    status, template = pod.get("status") or {}, _choose_template(world)[1]
-    states = [item.get("state") or {} for item in status.get("containerStatuses") or [] if item["name"] == CONTAINER]
-    terminated = (states[0].get("terminated") if states else None) or {}
+    status, template = pod.get("status") or {}, choose_template(world)[1]
+    terminated = (main_status(pod).get("state") or {}).get("terminated") or {}
     if problem := read_pod_state(name_of(pod), pod, template=template).message:
         return problem
-    if status.get("phase") != "Failed" or status.get("reason") == "DeadlineExceeded":
+    if phase_of(pod) != "Failed" or status.get("reason") == "DeadlineExceeded":
         return f"the build did not finish within {DEADLINE_SECONDS} s. Check the Events of pod {name_of(pod)}"
     if terminated.get("reason") == "OOMKilled":
         return f"the build ran out of memory. Increase resources.limits.memory in {template}"
     if terminated.get("exitCode") == _USAGE_EXIT_CODE:
-        image = next(item["image"] for item in pod["spec"]["containers"] if item["name"] == CONTAINER)
+        image = image_of(pod)
         return f"the node image {image} is too old to build a WorldModule. Update or remove spec.image of the World"
     cause = status.get("message") or terminated.get("message") or f"exit code {terminated.get('exitCode')}"
     return f"the build pod failed: {' '.join(str(cause).split())[-300:]}"

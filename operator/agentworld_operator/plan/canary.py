@@ -13,15 +13,22 @@ from typing import Any
 
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.manifests.fields import parse_quantity
-from agentworld_core.manifests.resources import Metadata
-from agentworld_operator.plan.pod_state import ACCESS_FILE_OPTION, PULL_FAILURES, is_protected, rejects_access_file
-from agentworld_operator.plan.pods import (
-    EXTRA_VOLUME_PREFIX,
-    NO_DATA_ANNOTATIONS,
-    NO_MESH_ANNOTATIONS,
-    NO_MESH_LABELS,
-    image_of,
+from agentworld_core.manifests.resources import GROUP, Metadata
+from agentworld_operator.plan.helper_pods import as_helper
+from agentworld_operator.plan.pod_state import (
+    ACCESS_CONTAINER,
+    ACCESS_FILE_OPTION,
+    PULL_FAILURES,
+    find_failing_container,
+    is_own,
+    is_protected,
+    main_container,
+    phase_of,
+    read_pod_state,
+    rejects_access_file,
+    relevant_statuses,
 )
+from agentworld_operator.plan.pods import EXTRA_VOLUME_PREFIX, image_of
 from agentworld_operator.resources.objects import TEMPLATE_HASH, Object, annotation, metadata, name_of
 
 COMPONENT = "canary"
@@ -52,26 +59,25 @@ def canary_pod(
 ) -> Object:
     """Build the canary that tests whether the ``desired`` pod could replace the ``running`` pod of a validator.
 
-    The canary has the image and the scheduling constraints of the desired pod. With ``keeps_volume``, it lists the
+    The canary is a copy of the desired pod that runs no node and has no keys. With ``keeps_volume``, it lists the
     validator's claim without mounting it, which schedules it where the volume is reachable. It requests only the
     resources that the desired pod adds to the running one, unless ``full_resources`` is true. It fails if its image
     cannot read ``data_format``, the data directory format that the running node reports.
     """
-    spec, container = desired["spec"], desired["spec"]["containers"][0]
+    spec, container = desired["spec"], main_container(desired)
     meta = metadata(world, canary_name(name_of(desired)), component=COMPONENT)
-    # Do not copy the template's labels. The canary must not be mistaken for a validator, and with a service mesh
-    # sidecar it would never finish.
-    meta["labels"] |= NO_MESH_LABELS
-    meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS}
+    for field in ("labels", "annotations"):
+        # The keys with this prefix identify the validator, for which the canary must not be mistaken.
+        shared = {key: value for key, value in desired["metadata"][field].items() if not key.startswith(f"{GROUP}/")}
+        meta[field] = shared | meta[field]
     meta["annotations"] |= {TEMPLATE_HASH: annotation(desired, TEMPLATE_HASH), TRIED_AT: str(now_ms)}
-    running_container = next(item for item in running["spec"]["containers"] if item["name"] == container["name"])
     copied_fields = ("name", "image", "imagePullPolicy", "terminationMessagePolicy", "securityContext")
     environment = [item for item in container["env"] if item["name"] != REQUIRED_FORMAT_VARIABLE]
     if data_format:
         environment.append({"name": REQUIRED_FORMAT_VARIABLE, "value": str(data_format)})
     resources = container["resources"]
     if not full_resources:
-        resources = _additional_resources(running_container.get("resources") or {}, resources)
+        resources = _additional_resources(main_container(running).get("resources") or {}, resources)
     # Mount the template's volumes, so that a missing ConfigMap or Secret stops the canary instead of the validator.
     mounts = [mount for mount in container["volumeMounts"] if mount["name"].startswith(EXTRA_VOLUME_PREFIX)]
     volumes = [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume]
@@ -84,7 +90,7 @@ def canary_pod(
         **({"volumeMounts": mounts} if mounts else {}),
     }
     # An image that does not know the option fails before it prints the help.
-    option_check = {**version_check, "name": "access", "args": ["node", ACCESS_FILE_OPTION, "unused", "--help"]}
+    option_check = {**version_check, "name": ACCESS_CONTAINER, "args": ["node", ACCESS_FILE_OPTION, "unused", "--help"]}
     overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
@@ -93,15 +99,8 @@ def canary_pod(
         "initContainers": [option_check] if is_protected(desired) else None,
         "containers": [version_check],
         "volumes": volumes,
-        # With pod anti-affinity, the running pod would repel the canary, although it will not repel its successor.
-        "affinity": {key: value for key, value in spec.get("affinity", {}).items() if key != "podAntiAffinity"},
     }
-    return {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": meta,
-        "spec": {key: value for key, value in {**spec, **overrides}.items() if value not in (None, {})},
-    }
+    return as_helper({**desired, "metadata": meta, "spec": {**spec, **overrides}}, beside=[running])
 
 
 def _additional_resources(current: Mapping[str, Any], desired: Mapping[str, Any]) -> dict[str, dict[str, str]]:
@@ -128,34 +127,45 @@ def _format_quantity(value: Fraction) -> str:
 
 def has_passed(canary: Object) -> bool:
     """Return whether a canary has exited successfully."""
-    return (canary.get("status") or {}).get("phase") == "Succeeded"
+    return phase_of(canary) == "Succeeded"
 
 
 def is_expired(canary: Object, *, now_ms: int) -> bool:
     """Return whether a canary has finished, and is too old for its result to be trusted."""
-    has_ended = (canary.get("status") or {}).get("phase") in ("Succeeded", "Failed")
+    has_ended = phase_of(canary) in ("Succeeded", "Failed")
     return has_ended and not 0 <= now_ms - int(annotation(canary, TRIED_AT) or 0) < RESULT_TTL_MS
 
 
 def describe_failure(canary: Object) -> str:
     """Return why a canary has failed or cannot start, or an empty string if it shows no problem so far."""
-    status, image = canary.get("status") or {}, image_of(canary)
+    if has_passed(canary):
+        return ""
+    if failure := _describe_container_failure(canary):
+        return failure
+    status = canary.get("status") or {}
+    for condition in status.get("conditions") or []:
+        if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
+            return f"the pod cannot be scheduled: {str(condition.get('message'))[:300].rstrip('. ')}"
+    if status.get("phase") == "Failed":
+        return str(status.get("message") or status.get("reason") or "the pod failed")
+    return ""
+
+
+def _describe_container_failure(canary: Object) -> str:
+    image = image_of(canary)
     if rejects_access_file(canary):
         return f"the image {image} is too old for TLS, tokens and a closed peer network"
-    for container in [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]:
+    if (failing := find_failing_container(canary)) and not is_own(failing):
+        return read_pod_state(name_of(canary), canary).message
+    for container in filter(is_own, relevant_statuses(canary)):
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
             return f"the image {image} cannot be pulled"
         if waiting.get("reason", "ContainerCreating") not in ("ContainerCreating", "PodInitializing"):
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
         terminated = (container.get("state") or {}).get("terminated") or {}
-        if status.get("phase") == "Failed" and terminated.get("exitCode") != 0:
+        if terminated.get("exitCode", 0) != 0:
             output = " ".join(str(terminated.get("message") or "").split())[-300:]
             failure = f"the image {image} failed to run a node (exit code {terminated.get('exitCode')})"
             return f"{failure}: {output}" if output else failure
-    for condition in status.get("conditions") or []:
-        if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
-            return f"the pod cannot be scheduled: {str(condition.get('message'))[:300].rstrip('. ')}"
-    if status.get("phase") == "Failed":
-        return str(status.get("message") or status.get("reason") or "the pod failed")
     return ""

@@ -2,12 +2,15 @@
 
 These messages end up in conditions. They must not change from one retry to the next, or every reconcile would write a
 new status.
+
+An admission webhook may add containers to any pod. A pod is therefore judged by the operator's own containers. Another
+container matters only if it keeps them from starting.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.credentials import Credentials
@@ -21,6 +24,13 @@ from agentworld_operator.resources.status import milliseconds_of
 
 INTERNAL_PORT_NAME = "internal"
 ACCESS_FILE_OPTION = "--access-file"
+DATA_VOLUME = "data"
+
+NODE_CONTAINER, BUILD_CONTAINER = "node", "build"
+IDENTITY_CONTAINER, ACCESS_CONTAINER = "identity", "access"
+_MAIN_CONTAINERS = (NODE_CONTAINER, BUILD_CONTAINER)
+"""Each pod has one of these containers."""
+_OWN_CONTAINERS = (*_MAIN_CONTAINERS, IDENTITY_CONTAINER, ACCESS_CONTAINER)
 
 PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImageInspectError")
 _CRASHES = ("CrashLoopBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError")
@@ -46,9 +56,9 @@ class PodState:
 
     - ``since_ms``: when the pod was created, or when its deletion was requested;
     - ``exists``: the pod exists and is not being deleted;
-    - ``started``: its containers have passed their startup probes, so its node has answered;
+    - ``started``: its container has passed its startup probe, so its node has answered;
     - ``was_ready``: it has been ready at some time since its container last started;
-    - ``has_run``: it has left the phase Pending;
+    - ``has_run``: its container has been started;
     - ``address``: the ``host:port`` of its HTTP API, or an empty string. It has the internal port if there is one;
     - ``kube_node`` and ``host_ip``: the name and address of the Kubernetes node that it runs on;
     - ``reason`` and ``message``: why it cannot run, or empty strings.
@@ -68,6 +78,8 @@ class PodState:
     host_ip: str = ""
     reason: str = ""
     message: str = ""
+    is_own_failure: bool = False
+    """Whether one of the operator's containers cannot be pulled or keeps crashing, so the image may be at fault."""
     stranded_claim: str = ""
     """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
     is_protected: bool = False
@@ -89,7 +101,7 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
     reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template, volume_node)
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
-    containers = status.get("containerStatuses") or []
+    container, failing = main_status(pod), find_failing_container(pod)
     port = INTERNAL_PORT if is_protected(pod) else HTTP_PORT
     return PodState(
         name=name_of(pod),
@@ -97,31 +109,75 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
         uid=uid_of(pod),
         since_ms=_since_ms(pod["metadata"]),
         exists=not is_deleting(pod),
-        started=bool(containers) and all(item.get("started") is True for item in containers) and not is_deleting(pod),
-        was_ready=_was_ready(status, conditions.get("Ready", {})),
-        has_run=status.get("phase", "Pending") != "Pending",
+        started=container.get("started") is True and not is_deleting(pod),
+        was_ready=_was_ready(container, conditions.get("Ready", {})),
+        has_run=phase_of(pod) != "Pending",
         ready=conditions.get("Ready", {}).get("status") == "True" and not is_deleting(pod),
-        finished=status.get("phase") in ("Succeeded", "Failed"),
+        finished=phase_of(pod) in ("Succeeded", "Failed"),
         address=host_port(ip, port) if ip else "",
         kube_node=str((pod.get("spec") or {}).get("nodeName") or ""),
         host_ip=str(status.get("hostIP") or ""),
         reason=reason,
         message=message,
+        is_own_failure=bool(reason) and failing is not None and is_own(failing),
         stranded_claim=claim_of(pod) if reason and stranded_since_ms(pod) is not None else "",
     )
 
 
+def is_own(container: Mapping[str, Any]) -> bool:
+    """Return whether a container, given by its spec or its status, is one of the operator's."""
+    return container.get("name", NODE_CONTAINER) in _OWN_CONTAINERS
+
+
+def main_container(pod: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the spec of the container that does the work of a pod or pod template."""
+    return _find_main((pod.get("spec") or {}).get("containers") or [])
+
+
+def main_status(pod: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the status of the container that does the work of a pod. It is empty until the pod is scheduled."""
+    return _find_main((pod.get("status") or {}).get("containerStatuses") or [])
+
+
+def _find_main(containers: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    return next((item for item in containers if item.get("name", NODE_CONTAINER) in _MAIN_CONTAINERS), {})
+
+
+def phase_of(pod: Mapping[str, Any]) -> str:
+    """Return the phase that a pod would have without sidecars, which may keep it Pending or Running, or fail it."""
+    phase, state = str((pod.get("status") or {}).get("phase") or "Pending"), main_status(pod).get("state") or {}
+    if "terminated" in state and (pod.get("spec") or {}).get("restartPolicy") == "Never":
+        return "Succeeded" if state["terminated"].get("exitCode") == 0 else "Failed"
+    return "Running" if phase == "Pending" and state.keys() & {"running", "terminated"} else phase
+
+
+def relevant_statuses(pod: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the statuses of the operator's containers, and of other init containers while the pod waits for them."""
+    main = main_status(pod)
+    has_begun = (main.get("state") or {}).keys() & {"running", "terminated"} or _last_termination(main)
+    init_containers = (pod.get("status") or {}).get("initContainerStatuses") or []
+    return [*(item for item in init_containers if is_own(item) or not has_begun), main]
+
+
+def find_failing_container(pod: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the status of the container whose image or crashes keep a pod from running, or None."""
+    for container in relevant_statuses(pod):
+        state = container.get("state") or {}
+        if (state.get("waiting") or {}).get("reason") in (*PULL_FAILURES, *_CRASHES) or _is_between_crashes(container):
+            return container
+        if not is_own(container) and (state.get("terminated") or {}).get("exitCode", 0) != 0:
+            return container
+    return None
+
+
 def is_protected(pod: Mapping[str, Any]) -> bool:
     """Return whether a pod or pod template runs a node with an access file and an internal port."""
-    containers = [item for item in (pod.get("spec") or {}).get("containers") or [] if item.get("name") == "node"]
-    return any(port.get("name") == INTERNAL_PORT_NAME for item in containers for port in item.get("ports") or [])
+    return any(port.get("name") == INTERNAL_PORT_NAME for port in main_container(pod).get("ports") or [])
 
 
 def rejects_access_file(pod: Object) -> bool:
     """Return whether a container of a pod has failed because its image does not know the option for the access file."""
-    status = pod.get("status") or {}
-    containers = [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]
-    states = [container.get(field) or {} for container in containers for field in ("state", "lastState")]
+    states = [container.get(field) or {} for container in relevant_statuses(pod) for field in ("state", "lastState")]
     outputs = [str((state.get("terminated") or {}).get("message")) for state in states]
     return not is_deleting(pod) and any(f"No such option: {ACCESS_FILE_OPTION}" in output for output in outputs)
 
@@ -139,7 +195,7 @@ def is_restarting(pod: PodState, *, now_ms: int) -> bool:
 
 def peer_port(pod: Mapping[str, Any]) -> int | None:
     """Return the peer-to-peer port that a pod was created with, or None if it has none."""
-    ports = [port for container in pod["spec"]["containers"] for port in container.get("ports") or []]
+    ports = main_container(pod).get("ports") or []
     return next((int(port["containerPort"]) for port in ports if port.get("name") == "p2p"), None)
 
 
@@ -195,22 +251,23 @@ def _since_ms(meta: Mapping[str, Any]) -> int:
     return max(milliseconds_of(meta.get("creationTimestamp")), requested_ms)
 
 
-def _was_ready(status: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
+def _was_ready(container: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
     """Return whether a pod is ready, or has been ready at some time since its container last started."""
-    start_times_ms = [
-        milliseconds_of(((item.get("state") or {}).get("running") or {}).get("startedAt"))
-        for item in status.get("containerStatuses") or []
-    ]
-    return ready.get("status") == "True" or milliseconds_of(ready.get("lastTransitionTime")) > max(
-        start_times_ms, default=0
-    )
+    started_ms = milliseconds_of(((container.get("state") or {}).get("running") or {}).get("startedAt"))
+    return ready.get("status") == "True" or milliseconds_of(ready.get("lastTransitionTime")) > started_ms
 
 
 def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node: str) -> tuple[str, str]:
     """Return the reason and message for a failed image pull, a crash or failed scheduling, or two empty strings."""
-    for container in [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]:
-        waiting = (container.get("state") or {}).get("waiting") or {}
-        if waiting.get("reason") in PULL_FAILURES:
+    if container := find_failing_container(pod):
+        is_pull_failure = ((container.get("state") or {}).get("waiting") or {}).get("reason") in PULL_FAILURES
+        if not is_own(container):
+            return reasons.IMAGE_PULL_FAILED if is_pull_failure else reasons.NODE_CRASHING, (
+                f"pod {name_of(pod)} cannot start, because its init container {container['name']} fails. An admission"
+                f" webhook has added that container. Run `kubectl describe pod {name_of(pod)}` for details, or opt out"
+                f" of the webhook with podLabels or podAnnotations in {template}"
+            )
+        if is_pull_failure:
             # Do not quote the kubelet's message, because it changes with every attempt.
             return reasons.IMAGE_PULL_FAILED, (
                 f"pod {name_of(pod)} cannot pull {container.get('image') or 'its image'}. Run `kubectl describe"
@@ -218,11 +275,7 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node
                 " spec.image.pullSecrets of the World, or load the image onto the Kubernetes nodes. Otherwise,"
                 " correct spec.image of the World or the Helm value node.image"
             )
-        if waiting.get("reason") in _CRASHES or _is_between_crashes(container):
-            return (
-                reasons.NODE_CRASHING,
-                f"pod {name_of(pod)} keeps crashing{_describe_crash(container, pod, template)}",
-            )
+        return reasons.NODE_CRASHING, f"pod {name_of(pod)} keeps crashing{_describe_crash(container, pod, template)}"
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
             return reasons.UNSCHEDULABLE, _describe_unschedulable(pod, condition, template, volume_node)
@@ -259,7 +312,9 @@ def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) ->
         last_line = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay
     detail = f": {last_line[-300:]}" if last_line else ""
     cause = f"exit code {last_termination['exitCode']}" if "exitCode" in last_termination else waiting.get("reason")
-    return f" ({cause}){detail}. See `kubectl logs {name_of(pod)} --previous`"
+    has_sidecars = len((pod.get("spec") or {}).get("containers") or ()) > 1
+    option = f" --container {container['name']}" if has_sidecars else ""
+    return f" ({cause}){detail}. See `kubectl logs {name_of(pod)}{option} --previous`"
 
 
 def is_volume_unreachable(scheduler_message: str) -> bool:
@@ -281,7 +336,8 @@ def stranded_since_ms(pod: Object) -> int | None:
 
 def claim_of(pod: Object) -> str:
     """Return the name of a pod's PersistentVolumeClaim, or an empty string if it has none."""
-    claims = [item.get("persistentVolumeClaim") or {} for item in (pod.get("spec") or {}).get("volumes") or []]
+    volumes = (pod.get("spec") or {}).get("volumes") or []
+    claims = [item.get("persistentVolumeClaim") or {} for item in volumes if item["name"] == DATA_VOLUME]
     return next((str(claim["claimName"]) for claim in claims if claim.get("claimName")), "")
 
 

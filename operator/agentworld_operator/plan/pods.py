@@ -1,7 +1,7 @@
 """Build the pods, Deployments and volume claims of a World's nodes.
 
 A validator is a bare pod with its own claim, which the operator replaces itself. Gateways and observers (the followers)
-keep no persistent data and run in Deployments. All pods meet the restricted Pod Security Standard.
+keep no persistent data and run in Deployments. ``pod_base`` adds the parts that all pods have in common.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_core.access import ACCESS_FILE
-from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
@@ -18,10 +17,19 @@ from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.rollout import RESTARTED_AT
-from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, follower_spec
+from agentworld_core.planning.topology import NodePlan, Topology, follower_spec
 from agentworld_operator.plan import files
+from agentworld_operator.plan.helper_pods import as_helper, choose_template
+from agentworld_operator.plan.pod_base import TMP_VOLUME, Image, build_pod
 from agentworld_operator.plan.pod_inputs import variable_revisions
-from agentworld_operator.plan.pod_state import ACCESS_FILE_OPTION, INTERNAL_PORT_NAME
+from agentworld_operator.plan.pod_state import (
+    ACCESS_FILE_OPTION,
+    DATA_VOLUME,
+    IDENTITY_CONTAINER,
+    INTERNAL_PORT_NAME,
+    NODE_CONTAINER,
+    main_container,
+)
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     NODE_ID,
@@ -32,40 +40,11 @@ from agentworld_operator.resources.objects import (
     selector,
 )
 
-GRACE_SECONDS = 30
-"""The termination grace period. It lets a node finish the current block, hand over the Lease and close its database."""
-
 DRAIN_SECONDS = 5
 """How long a terminating follower keeps serving, until every machine has removed it from the Service's endpoints."""
 
-DEAD_MACHINE_SECONDS = 5
-"""How long a follower stays on an unreachable machine after Kubernetes has noticed the failure, which takes 50 s."""
-
-USER_ID = 10001
-
 EXTRA_VOLUME_PREFIX = "extra-"
 """The prefix of a template's volumes. It keeps a template from replacing or mounting one of the operator's volumes."""
-
-NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
-NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
-"""These labels and annotations opt out of service mesh sidecars. A pod template may override them.
-
-Nodes encrypt their own traffic, and their NetworkPolicies would block the ports of a proxy.
-"""
-NO_DATA_ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
-"""Allows the Cluster Autoscaler to evict a pod without data. It would otherwise keep any machine with an emptyDir."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Image:
-    """The operator's default node image, with its pull policy and the user id that it runs as.
-
-    If ``user_id`` is None, the cluster chooses one, as OpenShift does.
-    """
-
-    reference: str
-    pull_policy: str = "IfNotPresent"
-    user_id: int | None = USER_ID
 
 
 def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: str) -> Object:
@@ -73,24 +52,17 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     world = topology.world.metadata
     template = topology.validator(node.name).spec
     meta = metadata(world, node.name, component="validator", validator=node.name)
-    meta["labels"] = {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"]}
     meta["labels"] |= _protection_label(topology)
-    meta["annotations"] = {
-        **NO_MESH_ANNOTATIONS,
-        **template.pod_annotations,
-        **meta["annotations"],
-        TEMPLATE_HASH: template_hash(topology, node, image),
-        NODE_ID: node.node_id,
-    }
+    meta["annotations"] |= {TEMPLATE_HASH: template_hash(topology, node, image), NODE_ID: node.node_id}
     volumes = [
-        {"name": "data", "persistentVolumeClaim": {"claimName": claim}},
+        {"name": DATA_VOLUME, "persistentVolumeClaim": {"claimName": claim}},
         *_config_volumes(world.name, f"{node.name}.json"),
         _secret_volume("keys", objects.key_dir_secret(node.name)),
         _identity_volume(topology, node),
         # This volume is present even if no sink needs a Secret yet, because volumes cannot be added to a running pod.
         _secret_volume("sinks", objects.sinks_secret(world.name), optional=True),
         _TOKEN_VOLUME,
-        {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+        TMP_VOLUME,
         *_access_volumes(topology),
         *_with_prefix(template.volumes),
     ]
@@ -106,11 +78,10 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         "subdomain": objects.peers_service(world.name),
         "serviceAccountName": node.name,
         "restartPolicy": "Always",
-        "containers": [_node_container(topology, image, template, f"{node.name}.json", mounts)],
+        "containers": [_node_container(topology, template, f"{node.name}.json", mounts)],
         "volumes": volumes,
-        **_common_pod_spec(topology, template, "validator", image),
     }
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}
+    return build_pod(topology.world, template, image=image, metadata=meta, spec=spec)
 
 
 def _identity_volume(topology: Topology, node: NodePlan) -> dict[str, Any]:
@@ -145,23 +116,22 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     world = topology.world
     name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
-    container = _node_container(topology, image, template, file, _common_mounts())
+    container = _node_container(topology, template, file, _common_mounts())
     # Use an environment variable, because the World may pin an older image that would reject a new argument.
     container["env"].append({"name": "AGENTWORLD_DRAIN_SECONDS", "value": str(DRAIN_SECONDS)})
     make_identity = ["keys", "generate", "--force", f"{files.DATA_DIR}/{files.IDENTITY_FILE}"]
-    identity = _container(topology, image, template, "identity", make_identity)
-    identity["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] in ("data", "tmp")]
+    identity = _container(template, IDENTITY_CONTAINER, make_identity)
+    identity["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] in (DATA_VOLUME, "tmp")]
     pod_spec: dict[str, Any] = {
         "initContainers": [identity],
         "containers": [container],
         "volumes": [
-            {"name": "data", "emptyDir": {}},
+            {"name": DATA_VOLUME, "emptyDir": {}},
             *_config_volumes(world.name, file),
-            {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
+            TMP_VOLUME,
             *_access_volumes(topology),
             *_with_prefix(template.volumes),
         ],
-        **_common_pod_spec(topology, template, kind, image),
     }
     if needs_service_account(template):
         # Own the deprecated alias too. Otherwise the API server would restore a removed name from it.
@@ -173,19 +143,12 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     inputs = [*variable_revisions(topology, template), *sorted(template.service_account_annotations.items())]
     if inputs:
         restarted["agentworld.dev/inputs-hash"] = digest_of(inputs)
-    pod_template = {
-        "metadata": {
-            "labels": {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"], **_protection_label(topology)},
-            "annotations": {
-                **NO_MESH_ANNOTATIONS,
-                **NO_DATA_ANNOTATIONS,
-                **template.pod_annotations,
-                "agentworld.dev/config-hash": digest_of(config),
-                **restarted,
-            },
-        },
-        "spec": pod_spec,
+    pod_meta = {
+        "labels": {**meta["labels"], **_protection_label(topology)},
+        "annotations": {"agentworld.dev/config-hash": digest_of(config), **restarted},
     }
+    pod = build_pod(world, template, image=image, metadata=pod_meta, spec=pod_spec)
+    pod_template = {"metadata": pod["metadata"], "spec": pod["spec"]}
     # The first part of this hash covers the user's spec and the image. The second covers the whole pod template.
     hash_annotation = {TEMPLATE_HASH: f"{follower_hash(topology, kind, image)}.{digest_of(pod_template)}"}
     return {
@@ -215,33 +178,33 @@ def needs_service_account(template: PodTemplate) -> bool:
 def genesis_pod(topology: Topology, image: Image) -> Object:
     """Build the temporary observer pod that fetches the genesis of a shared world from ``spec.join.peers``.
 
-    It is scheduled according to the gateways' pod template. In a protected World, it has the network identity of the
-    first validator, which is not running yet. Parties with a closed peer network can then list its peer id. It also
-    enforces the access policy, because it follows the world for as long as it runs.
+    In a protected World, it has the network identity of the first validator, which is not running yet. Parties with a
+    closed peer network can then list its peer id. It also enforces the access policy, because it follows the world for
+    as long as it runs.
     """
-    world, join, template = topology.world, topology.world.spec.join, topology.world.spec.gateway.template
+    world, join = topology.world, topology.world.spec.join
+    name, (template, _) = objects.genesis_pod(world.name), choose_template(world)
     assert join is not None
     args = ["observe", f"--world={world.spec.world_id}", f"--genesis-hash={join.genesis_hash}", "--host=0.0.0.0"]
     args += [f"--port={files.HTTP_PORT}", *(f"--peer={peer}" for peer in join.peers)]
-    container = _container(topology, image, template, "node", args)
+    container = _container(template, NODE_CONTAINER, args)
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
     # The observer answers only once it has the genesis, so the pod counts as not started until then.
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
     container["startupProbe"] = _probe("/livez", period=2, failures=150, internal=world.spec.is_protected)
     container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
-    volumes: list[dict[str, Any]] = [{"name": "tmp", "emptyDir": {}}, *_access_volumes(topology)]
+    volumes: list[dict[str, Any]] = [TMP_VOLUME, *_access_volumes(topology)]
     if world.spec.is_protected:
         _protect(container)
     if world.spec.is_protected and topology.members:
         container["args"].append(f"--identity-file={files.IDENTITY_DIR}/{files.IDENTITY_FILE}")
         container["volumeMounts"].append({"name": "identity", "mountPath": files.IDENTITY_DIR, "readOnly": True})
         volumes.append(_identity_volume(topology, topology.members[0]))
-    spec = {"hostname": "genesis", "containers": [container], "volumes": volumes}
-    spec |= _common_pod_spec(topology, template, "genesis", image)
-    meta = metadata(world.metadata, objects.genesis_pod(world.name), component="genesis")
-    meta["labels"] |= NO_MESH_LABELS
-    meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS, TEMPLATE_HASH: digest_of(spec)}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}
+    spec = {"hostname": "genesis", "serviceAccountName": name, "containers": [container], "volumes": volumes}
+    meta = metadata(world.metadata, name, component="genesis")
+    pod = as_helper(build_pod(world, template, image=image, metadata=meta, spec=spec))
+    pod["metadata"]["annotations"][TEMPLATE_HASH] = digest_of(pod)
+    return pod
 
 
 def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
@@ -287,17 +250,17 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
 
 def image_of(template: Mapping[str, Any]) -> str:
     """Return the node's image in a pod or pod template. Other containers, such as a mesh sidecar, are ignored."""
-    return next(str(item["image"]) for item in template["spec"]["containers"] if item["name"] == "node")
+    return str(main_container(template).get("image", ""))
 
 
 def _node_container(
-    topology: Topology, image: Image, template: PodTemplate, config: str, mounts: list[dict[str, Any]]
+    topology: Topology, template: PodTemplate, config: str, mounts: list[dict[str, Any]]
 ) -> dict[str, Any]:
     args = ["node", "--config", f"{files.CONFIG_DIR}/{config}"]
     ports = {"p2p": topology.world.spec.network.port, "http": files.HTTP_PORT}
     internal = topology.world.spec.is_protected
     container = {
-        **_container(topology, image, template, "node", args),
+        **_container(template, NODE_CONTAINER, args),
         "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in ports.items()],
         # This puts the end of the log into the pod's status, from which the operator reports why a node crashed.
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -326,76 +289,13 @@ def _with_prefix(items: Iterable[ExtraVolume | ExtraMount]) -> list[dict[str, An
     return [{**as_manifest(item), "name": EXTRA_VOLUME_PREFIX + item.name} for item in items]
 
 
-def _container(topology: Topology, image: Image, template: PodTemplate, name: str, args: list[str]) -> dict[str, Any]:
-    """Build a container that runs the node image with ``args``.
-
-    All containers of a pod get the same resources, so a LimitRange or quota that admits one of them admits all.
-    """
-    image_spec = topology.world.spec.image
-    return {
-        "name": name,
-        "image": image_spec.reference(image.reference),
-        "imagePullPolicy": image_spec.pull_policy or image.pull_policy,
-        "args": args,
-        # These are needed because the user id has no entry in /etc/passwd, and the root file system is read-only.
-        "env": [{"name": "HOME", "value": "/tmp"}, {"name": "LOGNAME", "value": "agentworld"}, *template.env],  # noqa: S108
-        "resources": template.resources,
-        "securityContext": CONTAINER_SECURITY,
-    }
-
-
-def _common_pod_spec(topology: Topology, template: PodTemplate, component: str, image: Image) -> dict[str, Any]:
-    """Return the pod spec fields that all of a World's pods have, including the template's scheduling constraints."""
-    spec = topology.world.spec
-    result: dict[str, Any] = {
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": GRACE_SECONDS,
-        "securityContext": pod_security(image.user_id),
-        "topologySpreadConstraints": list(template.topology_spread_constraints)
-        or [
-            {
-                "maxSkew": 1,
-                "topologyKey": "kubernetes.io/hostname",
-                "whenUnsatisfiable": "ScheduleAnyway",
-                "labelSelector": {"matchLabels": selector(topology.world.name, component)},
-            }
-        ],
-    }
-    optional: dict[str, Any] = {
-        "imagePullSecrets": [{"name": secret.name} for secret in spec.image.pull_secrets],
-        "nodeSelector": template.node_selector,
-        "tolerations": [
-            *template.tolerations,
-            *(_fast_eviction_tolerations(template) if component in FOLLOWERS else ()),
-        ],
-        "affinity": template.affinity,
-        "priorityClassName": template.priority_class_name,
-    }
-    result.update({name: value for name, value in optional.items() if value})
-    return result
-
-
-def _fast_eviction_tolerations(template: PodTemplate) -> list[dict[str, Any]]:
-    """Return the tolerations that evict a pod from a failed machine after seconds instead of the default 300 s.
-
-    A toleration of the user for the same taint takes precedence. One without a key matches all taints.
-    """
-    tolerated_keys = [
-        toleration.get("key") or ""
-        for toleration in template.tolerations
-        if toleration.get("effect") in (None, "", "NoExecute")
-    ]
-    return [
-        {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": DEAD_MACHINE_SECONDS}
-        for key in ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
-        if key not in tolerated_keys and "" not in tolerated_keys
-    ]
+def _container(template: PodTemplate, name: str, args: list[str]) -> dict[str, Any]:
+    return {"name": name, "args": args, "env": list(template.env)}
 
 
 def _common_mounts() -> list[dict[str, Any]]:
     return [
-        {"name": "data", "mountPath": files.DATA_DIR},
+        {"name": DATA_VOLUME, "mountPath": files.DATA_DIR},
         {"name": "config", "mountPath": files.CONFIG_DIR, "readOnly": True},
         {"name": "genesis", "mountPath": files.GENESIS_DIR, "readOnly": True},
         {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108
@@ -437,30 +337,7 @@ def _probe(path: str, *, period: int, failures: int, internal: bool = False) -> 
     }
 
 
-# Security settings for the restricted Pod Security Standard
-
 _TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path, not a password
-
-
-def pod_security(user_id: int | None) -> dict[str, Any]:
-    """Return the security context of a pod. Without ``user_id``, the cluster chooses the user."""
-    ids = {} if user_id is None else dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), user_id)
-    return {
-        "runAsNonRoot": True,
-        **ids,
-        "fsGroupChangePolicy": "OnRootMismatch",
-        "seccompProfile": {"type": "RuntimeDefault"},
-    }
-
-
-CONTAINER_SECURITY = {
-    "allowPrivilegeEscalation": False,
-    "privileged": False,
-    "readOnlyRootFilesystem": True,
-    "runAsNonRoot": True,
-    "capabilities": {"drop": ["ALL"]},
-    "seccompProfile": {"type": "RuntimeDefault"},
-}
 _NAMESPACE = {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}
 _TOKEN_VOLUME = {
     "name": "api-access",

@@ -6,6 +6,7 @@ World needs is "foreign", and is reported instead of overwritten.
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
@@ -30,6 +31,17 @@ from agentworld_operator.resources.objects import (
 )
 
 log = logging.getLogger(__name__)
+
+_SHARED_LISTS = {
+    "Ingress": ("rules", "paths", "tls"),
+    "HTTPRoute": ("rules",),
+    "Service": ("ports",),
+    "Deployment": ("containers", "initContainers", "env", "volumes", "volumeMounts", "imagePullSecrets"),
+}
+"""The lists to which other controllers may add items, by kind. cert-manager, for example, adds a path to an Ingress.
+
+An addition to any other list is reverted, because it would widen a Role or a NetworkPolicy, for example.
+"""
 
 
 class AppliedVersions:
@@ -118,7 +130,7 @@ class Applier:
             if annotation(live, APPLIED_HASH) == annotation(desired, APPLIED_HASH):
                 if self._applied_versions.is_unchanged(live):
                     return live
-                if covers(live, desired):
+                if covers(live, desired, shared_lists=_SHARED_LISTS.get(kind, ())):
                     self._applied_versions.remember(live)
                     return live
                 log.info("%s %s was modified by another client, reverting the change", kind, name)
@@ -245,14 +257,20 @@ class Applier:
         self.foreign.append(description)
 
 
-def covers(live: Any, desired: Any) -> bool:
-    """Return whether every field of ``desired`` has the same value in ``live``, which may have further fields."""
+def covers(live: Any, desired: Any, *, shared_lists: Collection[str] = (), field: str = "") -> bool:
+    """Return whether every field of ``desired`` has the same value in ``live``, which may have further fields.
+
+    The lists named in ``shared_lists`` may also have further items. ``field`` is the name of the compared value.
+    """
     if live == desired:  # the fast path, which most subtrees take
         return True
+    is_covered = functools.partial(covers, shared_lists=shared_lists)
     if isinstance(desired, Mapping) and isinstance(live, Mapping):
         # The API server omits empty fields.
         required = {key: value for key, value in desired.items() if value not in (None, {}, []) or live.get(key)}
-        return all(covers(live.get(key), value) for key, value in required.items())
-    if isinstance(desired, list) and isinstance(live, list) and len(live) == len(desired):
-        return all(covers(live_item, desired_item) for live_item, desired_item in zip(live, desired, strict=True))
-    return False
+        return all(is_covered(live.get(key), value, field=key) for key, value in required.items())
+    if not (isinstance(desired, list) and isinstance(live, list)):
+        return False
+    if field in shared_lists:
+        return all(any(is_covered(live_item, desired_item) for live_item in live) for desired_item in desired)
+    return len(live) == len(desired) and all(map(is_covered, live, desired))

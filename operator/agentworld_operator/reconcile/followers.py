@@ -16,8 +16,10 @@ import enum
 
 from agentworld_operator.plan import services
 from agentworld_operator.plan.access import read_policy
+from agentworld_operator.plan.gateway_scale import declares_gateway_count, release_gateway_count
+from agentworld_operator.plan.pod_base import Image
 from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
-from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of
+from agentworld_operator.plan.pods import follower_deployment, follower_hash, image_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MOUNTS_REVISION, TEMPLATE_HASH, Object, annotation, name_of
@@ -60,6 +62,8 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     """Return the Deployment to apply now, which keeps its current pod template if a change must wait."""
     desired = follower_deployment(scope.topology, kind, scope.context.settings.image)
     live = scope.applier.get_owned("Deployment", name_of(desired))
+    if kind == "gateway" and not declares_gateway_count(scope.snapshot.raw_world):
+        release_gateway_count(desired, live)
     if live is None:
         return desired, TemplateChange.NONE
     if replaces_in_place(live):

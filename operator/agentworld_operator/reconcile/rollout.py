@@ -23,8 +23,9 @@ from agentworld_core.planning.rollout import RolloutNode, RolloutStep, next_step
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, can_vote
-from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, read_pod_state
-from agentworld_operator.plan.pods import Image, image_of, template_hash
+from agentworld_operator.plan.pod_base import Image
+from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, phase_of, read_pod_state
+from agentworld_operator.plan.pods import image_of, template_hash
 from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange
@@ -266,12 +267,10 @@ class _Rollout:
             if follower.has_run and not (follower.ready or follower.finished):
                 unhealthy.add(name)
         for name, pod in self._scope.applier.children.get("Pod", {}).items():
-            is_canary = label(pod, COMPONENT_LABEL) == CANARY
-            is_failed_canary = is_canary and (pod.get("status") or {}).get("phase") == "Failed"
-            does_not_start = read_pod_state(name, pod).reason in (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
-            fails = name in unhealthy or is_failed_canary or does_not_start
-            images = [container.get("image") for container in pod["spec"]["containers"]]
-            if fails and not is_deleting(pod) and self._scope.context.settings.image.reference in images:
+            state = read_pod_state(name, pod)
+            is_failed_canary = label(pod, COMPONENT_LABEL) == CANARY and phase_of(pod) == "Failed" and not state.reason
+            fails = name in unhealthy or is_failed_canary or state.is_own_failure
+            if fails and not is_deleting(pod) and image_of(pod) == self._scope.context.settings.image.reference:
                 return True
         return False
 

@@ -15,6 +15,7 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_operator.plan import services
 from agentworld_operator.plan.files import GENESIS_FILE
+from agentworld_operator.plan.helper_pods import build_service_account, choose_template
 from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.plan.pods import genesis_pod
 from agentworld_operator.reconcile.scope import WorldScope
@@ -108,8 +109,9 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
     name = name_of(desired)
     for policy in services.genesis_policies(scope.topology, settings.own_namespace):
         await applier.ensure(policy)
+    await applier.ensure(build_service_account(objects.metadata(scope.world.metadata, name, component="genesis")))
     live = await applier.create(desired)
-    pod = scope.backend.with_credentials(read_pod_state(name, live, template="spec.gateway.template of the World"))
+    pod = scope.backend.with_credentials(read_pod_state(name, live, template=choose_template(scope.world)[1]))
     progress = f"pod {name} is fetching the genesis from spec.join.peers"
     if scope.world.spec.network.peers == "Members":
         # A world with a closed peer network refuses the pod unless it lists the first validator's peer id.
@@ -135,7 +137,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
 
 
 async def delete_genesis_pod(scope: WorldScope) -> None:
-    """Delete the pod that fetches the genesis and its NetworkPolicy, if they exist."""
-    for kind in ("Pod", "NetworkPolicy"):
+    """Delete the pod that fetches the genesis, its NetworkPolicy and its ServiceAccount, if they exist."""
+    for kind in ("Pod", "NetworkPolicy", "ServiceAccount"):
         if live := scope.applier.get_owned(kind, objects.genesis_pod(scope.world.name)):
             await scope.applier.delete(live)

@@ -26,6 +26,7 @@ from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
+from agentworld_operator.plan.restarts import RESTART_REQUESTS, encode_restart_requests
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.agent_seeds import ensure_agent_seeds
 from agentworld_operator.reconcile.backend import key_dir_revision
@@ -113,6 +114,7 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     # old height there and report the blocks as lost again.
     if nodes.reached >= min(scope.recorded_height, scope.status_height):
         await _record_reached_height(scope, nodes)
+    await _record_restart_requests(scope)
     agent_seeds = await ensure_agent_seeds(scope)
     await _ensure_shared_objects(scope, nodes, sinks, agent_seeds=agent_seeds.seeds)
     result = await _ensure_nodes(scope, nodes)
@@ -144,6 +146,13 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
         return
     if not recorded or height < recorded or has_new_start:
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
+
+
+async def _record_restart_requests(scope: WorldScope) -> None:
+    """Record the restart requests before any pod is replaced for them. See ``plan.restarts``."""
+    config_map, requests = scope.genesis_config_map, encode_restart_requests(scope.topology)
+    if config_map and annotation(config_map, RESTART_REQUESTS) != requests:
+        await scope.applier.try_patch(config_map, {"metadata": {"annotations": {RESTART_REQUESTS: requests or None}}})
 
 
 async def _ensure_shared_objects(

@@ -35,8 +35,10 @@ from collections.abc import Mapping
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
+from agentworld_operator.plan.gateway_scale import declares_gateway_count, with_gateway_count
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
+from agentworld_operator.plan.restarts import with_restart_requests
 from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
 from agentworld_operator.reconcile.access import (
@@ -146,7 +148,10 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         return Outcome(degraded_reason=reasons.INVALID_SPEC, referenced=access_secrets)
 
     # 2. Plan the nodes. Then adopt the objects of a deleted World of this name, or restore the World from its bucket.
-    topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.owned("Service"))
+    world = snapshot.world
+    if not declares_gateway_count(raw_world):
+        world = with_gateway_count(world, applier.get_owned("Deployment", objects.follower_name(name, "gateway")))
+    topology = with_addresses(plan_world(world, snapshot.validators, snapshot.keys), applier.owned("Service"))
     scope = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
     adoption = await adopt_orphaned_objects(scope)
     if adoption.is_empty:
@@ -166,7 +171,8 @@ async def _reconcile_valid_world(
     world = scope.world
     references = [*referenced_objects(world, scope.restored_from), *input_references(scope.topology)]
     referenced = {**await read_referenced(scope.context.kube, references), **access_secrets}
-    scope = dataclasses.replace(scope, topology=with_input_revisions(scope.topology, referenced))
+    topology = with_restart_requests(scope.topology, scope.genesis_config_map)
+    scope = dataclasses.replace(scope, topology=with_input_revisions(topology, referenced))
     # If this is False, the steps change nothing but the status.
     acting = not (world.spec.paused or scope.topology.problems or adoption.blocker)
 

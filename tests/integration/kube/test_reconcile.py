@@ -18,14 +18,17 @@ from typing import Any
 
 import pytest
 
+from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.kube import KINDS
+from agentworld_operator.resources.objects import MANAGER
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import DEFINITIONS, ApiServer, running
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
 from tests.chart.toolsets import require, toolset_parameters
 from tests.integration.kube.conftest import Kubernetes
+from tests.unit.operator.test_helper_pods import HELPERS, TEMPLATE, helper
 from tests.waiting import wait_until
 
 RELEASE = "agent-world"  # also the name of its namespace, Deployment and ServiceAccount
@@ -239,6 +242,73 @@ def test_service_policy_and_ingress_follow_the_exposure_fields(aurora: Namespace
     assert gateway("Service")["type"] == "ClusterIP"
     assert not service.keys() & gateway("Service").keys()
     assert "from" not in gateway("NetworkPolicy")["ingress"][1]
+
+
+def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(aurora: Namespace, operator: Operator) -> None:
+    def wait_for(replicas: int, *, is_owned: bool) -> None:
+        def is_reached() -> bool:
+            deployment = aurora.objects("Deployment").get("aurora-gateway")
+            if deployment is None:
+                return False
+            entries = deployment["metadata"]["managedFields"]
+            owners = [entry["manager"] for entry in entries if "f:replicas" in entry["fieldsV1"].get("f:spec", {})]
+            return (deployment["spec"]["replicas"], MANAGER in owners) == (replicas, is_owned)
+
+        operator.wait_until(is_reached, f"{replicas} gateways, {'' if is_owned else 'not '}set by the operator")
+
+    def scale(replicas: int) -> None:
+        path = "aurora-gateway/scale?fieldManager=autoscaler"
+        aurora.request("PATCH", "Deployment", path, {"spec": {"replicas": replicas}}, content=MERGE_PATCH)
+
+    def hibernate(*, hibernated: bool) -> None:
+        aurora.request("PATCH", "World", "aurora", {"spec": {"hibernated": hibernated}}, content=MERGE_PATCH)
+
+    aurora.edit_gateway(replicas=None)
+    wait_for(1, is_owned=False)
+    scale(3)
+    operator.wait_until(lambda: "aurora-gateway" in aurora.objects("PodDisruptionBudget"), "the gateways' budget")
+    aurora.edit_gateway(template={"podLabels": {"team": "sim"}})
+    operator.wait_until(lambda: "'team'" in str(aurora.objects("Deployment")), "the new pod template")
+    wait_for(3, is_owned=False)
+    hibernate(hibernated=True)
+    wait_for(0, is_owned=True)
+    hibernate(hibernated=False)
+    wait_for(1, is_owned=False)
+    aurora.edit_gateway(replicas=1)
+    wait_for(1, is_owned=True)
+    scale(3)
+    wait_for(1, is_owned=True)
+
+
+def test_edits_of_other_controllers_cause_no_work(aurora: Namespace, operator: Operator) -> None:
+    def gateway(kind: str) -> Manifest:
+        return aurora.objects(kind).get("aurora-gateway", {}).get("spec", {})
+
+    def edit_and_wait(restarted_at: str | None) -> None:
+        """Set the annotation together with a field of the spec, whose generation shows when the operator is done."""
+        spec = {"gateway": {"ingress": {"host": "world.example.com"}, "page": restarted_at is None}}
+        patch = {"metadata": {"annotations": {RESTARTED_AT: restarted_at}}, "spec": spec}
+        generation = aurora.request("PATCH", "World", "aurora", patch, content=MERGE_PATCH)["metadata"]["generation"]
+        operator.wait_until(lambda: aurora.world()["status"]["observedGeneration"] == generation, "the reconcile")
+
+    edit_and_wait("1")
+    template, rules = gateway("Deployment")["template"], gateway("Ingress")["rules"]
+    assert template["metadata"]["annotations"][RESTARTED_AT] == "1"
+    solver = {"service": {"name": "solver", "port": {"number": 8089}}}
+    rules[0]["http"]["paths"].insert(
+        0, {"path": "/.well-known/acme-challenge/x", "pathType": "Exact", "backend": solver}
+    )
+    aurora.request("PATCH", "Ingress", "aurora-gateway", {"spec": {"rules": rules}}, content=MERGE_PATCH)
+    edit_and_wait(None)
+    assert (gateway("Deployment")["template"], gateway("Ingress")["rules"]) == (template, rules)
+
+
+def test_helper_pods_are_admitted_like_the_nodes(aurora: Namespace) -> None:
+    for kind in HELPERS:
+        pod = helper(kind, {**TEMPLATE, "priorityClassName": "system-cluster-critical"})
+        pod["metadata"] |= {"namespace": aurora.name, "ownerReferences": []}
+        answer = aurora.api.call("POST", KINDS["Pod"].path(aurora.name) + "?dryRun=All&fieldValidation=Strict", pod)
+        assert answer.code == 201, answer.message
 
 
 def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespace, operator: Operator) -> None:

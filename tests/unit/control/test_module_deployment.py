@@ -323,6 +323,15 @@ async def test_a_rejection_by_a_person_holds_until_the_next_revision(world: Worl
     await plane.reaches("Active", FIRST, revision="again")
 
 
+async def test_only_a_new_reapply_value_overrides_a_rejection(world: World, plane: ControlPlane) -> None:
+    source_hash = content_id(b"source")
+    await plane.reaches("ApprovalPending", FIRST, manual=True, revision=f"{source_hash}12")
+    await (await world.person()).reject(1, "not on Friday")
+    for value in ("12", "", "12"):
+        await plane.reaches("ProposalRejected", FIRST, revision=source_hash + value)
+    await plane.reaches("Active", FIRST, revision=f"{source_hash}1")
+
+
 async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world: World, plane: ControlPlane) -> None:
     await plane.reaches("Active", FIRST)
     await world.set_governance("gov", "b", threshold=2)

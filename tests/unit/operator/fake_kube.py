@@ -101,7 +101,7 @@ class FakeKube:
         if key in self.objects:
             raise AlreadyExists(f"{key} exists", status=409)
         self._uid += 1
-        stored = _with_node_ports(_with_data(_copy(obj)))
+        stored = _with_defaults(_with_data(_copy(obj)))
         stored["metadata"].update(uid=f"uid-{self._uid:08d}", creationTimestamp=self.time, generation=1)
         self.objects[key] = stored
         return self._bump(stored)
@@ -149,7 +149,7 @@ class FakeKube:
 
     def _store(self, key: Key, wanted: Object) -> Object:
         live = self.objects[key]
-        self.prune(_with_node_ports(wanted))
+        self.prune(_with_defaults(wanted))
         if wanted == live:
             return live
         if key[0] == "Pod" and wanted.get("spec") != live.get("spec"):
@@ -213,8 +213,10 @@ def _with_data(obj: Object) -> Object:
     return {**obj, "data": {**obj.get("data", {}), **texts}} if texts else obj
 
 
-def _with_node_ports(obj: Object) -> Object:
-    """Assign a node port to each port of a Service of type NodePort."""
+def _with_defaults(obj: Object) -> Object:
+    """Assign a node port to each port of a Service of type NodePort, and one replica to a Deployment without any."""
+    if obj["kind"] == "Deployment":
+        obj["spec"].setdefault("replicas", 1)
     if obj["kind"] == "Service" and obj["spec"].get("type") == "NodePort":
         for port in obj["spec"]["ports"]:
             port["nodePort"] = 30_000 + port["port"] % 1_000

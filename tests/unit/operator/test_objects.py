@@ -483,7 +483,7 @@ def test_canary_is_scheduled_like_the_new_pod_but_without_anti_affinity() -> Non
     assert made["spec"]["affinity"] == {"podAffinity": alone}
     assert made["spec"]["volumes"] == [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-0"}}]
     assert "volumeMounts" not in made["spec"]["containers"][0]
-    assert "team" not in made["metadata"]["labels"]
+    assert made["metadata"]["labels"]["team"] == "sea"
     assert canary(keeps_volume=False)["spec"]["volumes"] == []
 
 

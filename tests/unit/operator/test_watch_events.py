@@ -75,6 +75,14 @@ def test_pod_triggers_a_reconcile_only_when_its_state_changes() -> None:
     assert watches.on_event("Pod", "ADDED", {"metadata": {"name": "other", "namespace": "default", "uid": "x"}}) is None
 
 
+def test_canary_triggers_a_reconcile_when_it_ends_beside_a_sidecar() -> None:
+    watches = WatchMemory()
+    for version, state in enumerate(({"running": {}}, {"terminated": {"exitCode": 0}})):
+        status = {"phase": "Running", "containerStatuses": [{"name": "node", "state": state}]}
+        canary = labelled("p", version, spec={"restartPolicy": "Never"}, status=status)
+        assert watches.on_event("Pod", "MODIFIED", canary) == KEY
+
+
 def test_deployment_triggers_a_reconcile_when_its_pods_are_rejected() -> None:
     watches = WatchMemory()
     progress = {"type": "Progressing", "status": "True"}

@@ -1037,7 +1037,8 @@ spec:
                 type: string
                 maxLength: 253
               podLabels:
-                description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are reserved.
+                description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
+                  are reserved.
                 type: object
                 maxProperties: 32
                 x-kubernetes-validations:
@@ -1048,7 +1049,7 @@ spec:
                   type: string
                   maxLength: 63
               podAnnotations:
-                description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
+                description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is reserved.
                 type: object
                 maxProperties: 32
                 x-kubernetes-validations:

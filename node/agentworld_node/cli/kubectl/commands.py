@@ -436,6 +436,7 @@ def logs(
     arguments = [
         "logs",
         *targets,
+        "--container=node",  # an injected sidecar may be the pod's first container
         "--prefix",
         f"--tail={tail}",
         f"--follow={follow}".lower(),

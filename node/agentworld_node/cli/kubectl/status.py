@@ -187,4 +187,6 @@ def is_pod_running(pod: Mapping[str, Any]) -> bool:
 
 
 def _restart_count(pod: Mapping[str, Any]) -> int:
-    return sum(int(row.get("restartCount") or 0) for row in (pod.get("status") or {}).get("containerStatuses") or ())
+    """Return the number of restarts of a pod's node, without those of injected sidecars."""
+    containers = (pod.get("status") or {}).get("containerStatuses") or ()
+    return sum(int(row.get("restartCount") or 0) for row in containers if row.get("name") == "node")

@@ -253,6 +253,7 @@ def test_virtual_hosted_style_puts_the_bucket_in_the_host_name() -> None:
         ("https://s3-eu-west-1.amazonaws.com/", "eu-west-1"),
         ("https://s3.dualstack.us-gov-west-1.amazonaws.com", "us-gov-west-1"),
         ("https://worlds.s3.ap-south-1.wasabisys.com", "ap-south-1"),
+        ("https://s3.eusc-de-east-1.amazonaws.eu", "eusc-de-east-1"),
         ("https://s3.example.com", "us-east-1"),
         ("https://s3.internal.example.com", "us-east-1"),
         ("http://127.0.0.1:9000", "us-east-1"),
@@ -266,6 +267,7 @@ def test_the_signing_region_defaults_to_the_region_in_the_endpoint(endpoint: str
 def test_the_default_endpoint_is_derived_from_the_region() -> None:
     assert ObjectStoreSpec(bucket="worlds", region="eu-west-1").url == "https://s3.eu-west-1.amazonaws.com"
     assert ObjectStoreSpec(bucket="worlds", region="cn-north-1").url == "https://s3.cn-north-1.amazonaws.com.cn"
+    assert ObjectStoreSpec(bucket="worlds", region="eusc-de-east-1").url == "https://s3.eusc-de-east-1.amazonaws.eu"
 
 
 async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit(secrets: Path) -> None:

@@ -83,6 +83,19 @@ async def test_failed_exchange_is_explained_without_the_token(cloud: Cloud, stat
     assert not cloud.requests
 
 
+@pytest.mark.parametrize(
+    ("region", "domain"), [("eu-west-1", "com"), ("cn-north-1", "com.cn"), ("eusc-de-east-1", "eu")]
+)
+def test_token_service_is_in_the_partition_of_the_region(region: str, domain: str) -> None:
+    identity = find_identity({"AWS_ROLE_ARN": "role", "AWS_WEB_IDENTITY_TOKEN_FILE": "token"}, region)
+    assert identity.endpoint == f"https://sts.{region}.amazonaws.{domain}"
+
+
+def test_missing_variables_may_need_a_new_pod() -> None:
+    with pytest.raises(WorkloadIdentityError, match="delete the pod"):
+        find_identity({}, "eu-west-1")
+
+
 def test_region_cannot_select_another_token_service() -> None:
     with pytest.raises(WorkloadIdentityError, match="not an AWS region"):
         find_identity({"AWS_ROLE_ARN": "role", "AWS_WEB_IDENTITY_TOKEN_FILE": "token"}, "localhost/")

@@ -270,7 +270,7 @@ def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cl
     assert cluster.invoke("logs").stdout == "aurora-0  INFO ready\n"
     assert "--selector=agentworld.dev/world=aurora,app.kubernetes.io/component!=canary" in cluster.calls[-1]
     assert json.loads(cluster.invoke("logs", "--node", "aurora-0", "-o", "json").stdout)["pod"] == "aurora-0"
-    assert "logs pod/aurora-0 " in cluster.calls[-1]
+    assert "logs pod/aurora-0 --container=node " in cluster.calls[-1]
 
 
 def test_restore_applies_manifests_only_if_the_world_does_not_exist(
