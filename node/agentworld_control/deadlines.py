@@ -113,6 +113,8 @@ def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> lis
     quorum_reasons = {finding.reason for finding in findings if finding.type == reasons.QUORUM_AVAILABLE}
     if spec.hibernated or quorum_reasons & {reasons.QUORUM_LOST, reasons.BLOCKS_LOST}:
         return []  # nothing can make progress, and the cause is already reported
+    if observed.is_regaining_blocks:
+        return []  # a download from the bucket may take hours, and reports its own failures
     waits = [finding for finding in findings if finding.reason in _WAIT_REASONS.get((finding.type, finding.status), ())]
     if not observed.genesis_hash:
         # A joining party waits for its user until the spec names the genesis to fetch and the peers to ask.

@@ -146,7 +146,7 @@ def evaluate_health(
         # If only other parties or suspended validators are missing, no node of this World is to blame for a lost
         # quorum. Degraded then reports the lost quorum itself.
         unavailable = [(item.reason, item.message) for item in quorum if item.reason == reasons.QUORUM_LOST]
-    for reason, message in (*health_checks.find_faults(now), *unavailable):
+    for reason, message in (*health_checks.find_faults(now, before), *unavailable):
         findings.append(true(reasons.DEGRADED, reason, message))
     findings += health_checks.check_fault_tolerance(now, quorum)
     findings += health_checks.check_clocks(now)

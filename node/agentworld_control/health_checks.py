@@ -128,7 +128,7 @@ def check_genesis(observed: ObservedWorld, findings: Sequence[Condition]) -> Ite
     yield dataclasses.replace(cause, type=reasons.PROGRESSING, status=TRUE if is_starting else FALSE)
 
 
-def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
+def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
     """Yield the reason and message of each fault that makes the world Degraded.
 
     The faults are:
@@ -143,7 +143,7 @@ def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
     """
     if mismatch := describe_mismatch(observed.statuses.values(), is_party=bool(observed.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
-    if lost := _describe_lost_blocks(observed):
+    if not _is_being_restored(observed, before) and (lost := _describe_lost_blocks(observed)):
         yield reasons.BLOCKS_LOST, lost
     problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]
     problems += [
@@ -226,6 +226,10 @@ def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[
     reason = _no_quorum_reason(observed, str(before.get(kind, {}).get("reason")))
     if observed.directory is None:
         yield false(kind, reason, f"no node is responding; {_SEE_VALIDATORS}")
+        return
+    if _is_being_restored(observed, before):
+        progress = f"height {observed.best_height} of at least {observed.reached}"
+        yield false(kind, reasons.STARTING, f"the nodes are restoring the world's blocks from the bucket ({progress})")
         return
     if lost := _describe_lost_blocks(observed):
         yield false(kind, reasons.BLOCKS_LOST, lost)
@@ -392,12 +396,18 @@ def _describe_lost_keys(observed: ObservedWorld) -> str:
     )
 
 
+def _is_being_restored(observed: ObservedWorld, before: StoredConditions) -> bool:
+    """Return whether a world that has not run here yet is fetching its blocks from the bucket, so it has lost none."""
+    had_quorum = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM_REASONS
+    return observed.is_regaining_blocks and not had_quorum
+
+
 def _describe_lost_blocks(observed: ObservedWorld) -> str:
     """Return a message with recovery steps if the nodes have lost blocks that the world is known to have committed.
 
     Return an empty string if a node still has these blocks, or if too few nodes respond to tell.
     """
-    best_height = max((status.head.height for status in observed.statuses.values()), default=0)
+    best_height = observed.best_height
     if best_height >= observed.reached or observed.directory is None:
         return ""
     answering = [status.node_id for status in observed.statuses.values()]
@@ -409,7 +419,7 @@ def _describe_lost_blocks(observed: ObservedWorld) -> str:
     else:
         lost_range = f"all of their blocks, up to at least height {observed.reached}"
     message = f"have lost {lost_range}, and will not commit new blocks in their place"
-    if any(status.regaining for status in observed.statuses.values()):
+    if observed.is_regaining_blocks:
         progress = f"The blocks are being restored from the bucket (up to height {best_height} so far)"
         return f"all nodes {message}. {progress}, so no action is needed"
     away = [node.name for node in observed.validators if node.name not in observed.statuses]

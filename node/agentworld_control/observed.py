@@ -102,6 +102,16 @@ class ObservedWorld(Observation):
             return self.topology.tolerates
         return tolerated_faults((member.weight for member in self.directory.members), self.directory.fault_model)
 
+    @property
+    def best_height(self) -> int:
+        """The greatest height that a responding node has, or 0."""
+        return max((status.head.height for status in self.statuses.values()), default=0)
+
+    @property
+    def is_regaining_blocks(self) -> bool:
+        """Whether no node has the newest blocks, and a node is fetching them from the bucket."""
+        return self.best_height < self.reached and any(status.regaining for status in self.statuses.values())
+
     def is_ready(self, node: NodePlan) -> bool:
         """Return whether a validator is ready. By default it is if it can vote; a backend may add its own checks."""
         return self.can_vote(node)

@@ -15,6 +15,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
 from agentworld_control.conditions import Condition, serialize_conditions, true
+from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_control.membership import MembershipResult, Refusal
@@ -207,6 +208,20 @@ def test_quorum_is_reported_lost_only_if_the_world_had_one(silent: list[str]) ->
     for before, reason in ((HEALTHY, "QuorumLost"), ({}, "Starting")):
         conditions = conditions_of(situation(silent=silent), before)
         assert [conditions[kind].reason for kind in ("Ready", "QuorumAvailable")] == [reason, reason]
+
+
+def test_restore_from_the_bucket_is_a_start_unless_the_world_has_run_here() -> None:
+    restoring = situation(reached=7, said={name: {**EMPTY, "regaining": True} for name in NAMES})
+    assert conditions_of(restoring)["Degraded"].reason == "BlocksLost"
+    before: Any = {}
+    for now in (situation(reached=7, silent=NAMES), restoring, restoring, situation(silent=NAMES[:2])):
+        conditions = conditions_of(now, before)
+        assert (conditions["QuorumAvailable"].reason, conditions["Degraded"].status) == ("Starting", "False")
+        before = serialized(conditions)
+    assert "from the bucket" in conditions_of(restoring, {})["Ready"].message
+    assert check_deadlines(restoring, evaluate_health(restoring, {}), []).waits == (), "it may take hours"
+    failed = situation(reached=7, said=dict.fromkeys(NAMES, EMPTY))
+    assert conditions_of(failed, before)["Degraded"].reason == "BlocksLost"
 
 
 def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum(
