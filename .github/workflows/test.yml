@@ -16,7 +16,7 @@ concurrency:
 
 jobs:
   test:
-    # The runner image includes Docker, kind, kubectl, Helm, Node.js and Rust.
+    # The runner image includes Docker, kind, kubectl, Node.js and Rust.
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -27,7 +27,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      # The tests use micromamba to install kube-apiserver, etcd and the newest Python.
+      # The tests use micromamba to install kube-apiserver, etcd, Helm 4 and the newest Python.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from localcluster import debian
+from localcluster.commands import ClusterError
+from localcluster.kind import Kind
+from localcluster.kubernetes_tools import environment_dir
 from localcluster.local import Local
 from localcluster.settings import Folders
 from tests.cluster.conftest import Tool
@@ -31,7 +34,8 @@ def check(machine: StubMachine, **environment: str) -> list[str]:
 def test_with_only_docker_all_other_programs_are_listed(machine: StubMachine) -> None:
     machine.add("docker")
     *programs, api_server = check(machine)
-    assert [problem.split()[0] for problem in programs] == ["kind", "kubectl", "helm"]
+    assert [problem.split()[0] for problem in programs] == ["kind", "kubectl"]
+    assert "helm 4.0+" in api_server
     assert "kube-apiserver" in api_server
     assert "micromamba" in api_server
     assert not (machine.directory / "agent-world").exists(), "the check must not change anything"
@@ -49,6 +53,17 @@ def test_kind_needs_a_source_of_the_api_server_programs(machine: StubMachine, so
     else:
         machine.add_go_build()
     assert check(machine) == []
+
+
+def test_kind_never_runs_helm_3(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine.add("helm", "echo v3.21.4")
+    for name, value in machine.environment.items():
+        monkeypatch.setenv(name, value)
+    provider = Kind(Folders(machine.directory, "mine"))
+    with pytest.raises(ClusterError, match="make kubernetes-tools"):
+        provider.program("helm")
+    machine.add_kubernetes_tools(environment_dir() / "bin")
+    assert provider.program("helm") == str(environment_dir() / "bin" / "helm")
 
 
 def test_kind_needs_a_running_docker_engine(machine: StubMachine) -> None:

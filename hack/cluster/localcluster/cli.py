@@ -102,7 +102,7 @@ def _check(provider: Provider) -> None:
         say(f"cluster: the prerequisites of the {provider.kind} provider are met")
         return
     alternative = {
-        "local": "The alternative needs no root or Go: Docker (`docker info` must succeed), kind, kubectl and helm.",
+        "local": "The alternative needs no root or Go: Docker (`docker info` must succeed), kind and kubectl.",
         "kind": "The alternative needs no Docker: CLUSTER_PROVIDER=local, as root on Linux and with Go.",
     }[provider.kind]
     lines = [f"the {provider.kind} provider cannot run here:", *(f"  - {problem}" for problem in problems), alternative]

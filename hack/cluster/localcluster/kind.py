@@ -11,11 +11,11 @@ from .progress import say, step
 from .settings import REPOSITORY, TOOL_DIR, Folders
 
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
-_PROGRAMS = ("docker", "kind", "kubectl", "helm")
+_PROGRAMS = ("docker", "kind", "kubectl")
 
 
 class Kind:
-    """A kind cluster, managed with the `docker`, `kind`, `kubectl` and `helm` on the user's PATH."""
+    """A kind cluster, managed with the `docker`, `kind` and `kubectl` on the user's PATH."""
 
     kind = "kind"
 
@@ -139,7 +139,15 @@ class Kind:
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
-        """Return the path of a program on the user's PATH. Raise ClusterError if it is missing."""
+        """Return the path of a program. Raise ClusterError if it is missing.
+
+        Helm comes from the same place as for the API server tests, because the one on the PATH may be too old.
+        """
+        if name == "helm":
+            toolset = kubernetes_tools.find_toolsets()[0]
+            if name in toolset.missing:
+                raise ClusterError(kubernetes_tools.describe_missing([name]))
+            return toolset.path(name)
         path = shutil.which(name)
         if path is None:
             raise ClusterError(f"the kind provider is selected, but {name} is not on the PATH; install it")
