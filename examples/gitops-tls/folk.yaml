@@ -9,7 +9,8 @@ spec:
       containers:
         - name: folk
           env:
-            - {name: AGENTWORLD_GATEWAY, value: "https://town-gateway:8080"}
+            - {name: WORLD}  # keeps this variable before the one that refers to it
+            - {name: AGENTWORLD_GATEWAY, value: "https://$(WORLD)-gateway:8080"}
             - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
             - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}
           volumeMounts:

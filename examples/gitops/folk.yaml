@@ -11,6 +11,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: folk}
+      annotations: {world: town}  # kustomize updates this name if an overlay renames the World
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -21,7 +22,8 @@ spec:
           image: agent-world/node
           command: [tini, --, python, /app/folk.py, --wait]
           env:
-            - {name: AGENTWORLD_GATEWAY, value: "http://town-gateway:8080"}
+            - {name: WORLD, valueFrom: {fieldRef: {fieldPath: "metadata.annotations['world']"}}}
+            - {name: AGENTWORLD_GATEWAY, value: "http://$(WORLD)-gateway:8080"}
             - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
           resources:
             requests: {cpu: 20m, memory: 64Mi}

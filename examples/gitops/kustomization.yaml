@@ -7,6 +7,7 @@ resources:
   - world.yaml
   - rules.yaml
   - folk.yaml
+  - generated-secret.yaml
 configurations:
   - name-references.yaml
 images:

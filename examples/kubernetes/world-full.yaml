@@ -51,7 +51,7 @@ spec:
     service:
       type: ClusterIP
       port: 443
-    # The certificate must be valid for the Ingress's host, and for borealis-gateway if agents run in the cluster.
+    # The certificate for borealis-gateway, which agents in the cluster verify. The Ingress has its own.
     tls:
       secretRef: {name: borealis-tls}
     # The operator generates the Secrets borealis-token-agents and borealis-token-auditors.
@@ -60,9 +60,12 @@ spec:
       tokens:
         - {name: agents, role: Submit}
         - {name: auditors, role: Read}
+    # ingress-nginx is retired. If the cluster has a Gateway, use httpRoute instead: docs/operations/exposing-a-world.md
     ingress:
       className: nginx
       host: borealis.example.com
+      tls:
+        secretRef: {name: borealis-public-tls}
     # Admit the Ingress controller, and the pods of this namespace.
     networkPolicyPeers:
       - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress-nginx}}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import random
 import sys
 from collections.abc import Callable
@@ -30,6 +31,8 @@ NEWS = [
     *("{} has lost a sheep", "{} sings at night", "{} wants to be mayor", "wool will be dear", "rain is coming"),
 ]
 START = "run `agentworld dev town.py looks.py` in another terminal"
+if os.environ.get("KUBERNETES_SERVICE_HOST"):  # set in every pod
+    START = "check the state of the deployment with `kubectl get worlds,worldmodules`"
 SIDE = 60
 DICE = random.Random()
 

@@ -72,16 +72,18 @@ async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
 
 
 @pytest.mark.slow
-def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
+@pytest.mark.parametrize(("cluster", "advice"), [("", "agentworld dev town.py"), ("127.0.0.1", "kubectl get")])
+def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town, cluster, advice):
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         there = os.environ | {"AGENTWORLD_GATEWAY": f"http://127.0.0.1:{deaf.getsockname()[1]}"}
+        there["KUBERNETES_SERVICE_HOST"] = cluster
         done = subprocess.run(
             [sys.executable, town / "folk.py"], env=there, capture_output=True, text=True, check=False
         )
     assert "Traceback" not in done.stderr
     said = done.stderr.splitlines()[-1]
-    assert (done.returncode, there["AGENTWORLD_GATEWAY"] in said, "agentworld dev town.py" in said) == (1, True, True)
+    assert (done.returncode, there["AGENTWORLD_GATEWAY"] in said, advice in said) == (1, True, True)
 
 
 @pytest.mark.slow
