@@ -5559,7 +5559,7 @@ spec:
               conditions:
                 description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
                   Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
-                  If they apply, there are also AccessApplied, CertificateValid and ExposedUnprotected.'
+                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, RulesFailing and SecretsExposed.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map

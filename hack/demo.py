@@ -20,6 +20,7 @@ import time
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.ports import is_free
@@ -176,7 +177,7 @@ def print_heading(title: str, *lines: str) -> None:
 def echo_command(program: str, *arguments: str) -> list[str]:
     """Print a command as the user would type it, and return the argv that runs it with this Python interpreter."""
     print(f"\n$ {shlex.join([program, *arguments])}", flush=True)
-    return [sys.executable, *(["-m", "agentworld_node"] if program == "agentworld" else []), *arguments]
+    return agentworld_command(*arguments) if program == "agentworld" else [sys.executable, *arguments]
 
 
 def run(*command: str) -> str:

@@ -14,6 +14,7 @@ import threading
 from typing import IO, cast
 
 from agentworld.chain import MemoryChain
+from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotAvailable
 
@@ -31,7 +32,7 @@ class Shown:
     """
 
     def __init__(self, chain: MemoryChain, port: int):
-        command = [sys.executable, "-m", "agentworld_node", "show", "-", "--port", str(port)]
+        command = agentworld_command("show", "-", "--port", str(port))
         # Start a new session, so that Ctrl-C in a notebook interrupts the cell but does not stop the page.
         self._process = subprocess.Popen(  # noqa: S603 - our own command, no shell
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, start_new_session=True

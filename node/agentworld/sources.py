@@ -17,6 +17,7 @@ from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.errors import GatewayError, VerificationFailed, is_address
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
+from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
@@ -86,7 +87,7 @@ def _read_with_fork_command(options: dict[str, object]) -> FirstState:
     with tempfile.TemporaryDirectory() as temp_dir:
         flags = {**options, "as": "read-into-a-program", "data": Path(temp_dir, "world"), "output": "json"}
         arguments = [f"--{name}={value}" for name, value in flags.items() if value is not None]
-        command = [sys.executable, "-P", "-m", "agentworld_node", "fork", *arguments]
+        command = agentworld_command("fork", *arguments)
         process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
         if not process.returncode:
             sys.stderr.write(process.stderr)  # pass on its warnings

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
@@ -339,6 +339,20 @@ async def connected(
     return connected_agents if agent is None else connected_agents[0]
 
 
+def refusal_error(refused: Mapping[str, Any]) -> ActionNotTaken:
+    """Build the error for a refused action from its JSON receipt, or from the JSON error of a gateway.
+
+    A gateway's message, such as "is not registered", has its subject in the fields ``field`` and ``value``.
+    """
+    message, field, remedy = refused["message"], refused.get("field"), refused.get("remedy")
+    if field == "actor_id" and "value" in refused:
+        message = f"the agent {refused['value']} {message}"
+        remedy = remedy and remedy.replace(f"send {AGENT_REGISTER}", "call register()")
+    elif field not in (None, "payload_cbor"):  # the kernel's text about a payload names its own field
+        message = f"{field}: {message}"
+    return ActionNotTaken(refused["code"], message, remedy=remedy)
+
+
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:
     """Submit an action until it is committed, and return the gateway's JSON receipt.
 
@@ -361,7 +375,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
             return result
         # "waiting" means that another action with this nonce is in the mempool. Either of them may still be committed.
         if refused is not None and not refused.get("retryable") and "waiting" not in refused:
-            raise ActionNotTaken(refused["code"], refused["message"], remedy=refused.get("remedy"))
+            raise refusal_error(refused)
         if now() > deadline:
             raise OutcomeUnknown(
                 "the action is not committed yet" if refused is None else refused["message"], action=action

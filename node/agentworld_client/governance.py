@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from agentworld_client.agent import ConnectedAgent, commit
+from agentworld_client.agent import ConnectedAgent, commit, refusal_error
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
@@ -222,7 +222,7 @@ async def commit_all(client: GatewayClient, actions: list[ActionEnvelope]) -> in
     height = 0
     for action, result in zip(actions, await submit_all(client, actions, wait=True), strict=True):
         if "error" in result and not result["error"].get("retryable"):
-            raise ActionNotTaken(result["error"]["code"], str(result["error"]["message"]))
+            raise refusal_error(result["error"])
         # A block that contains module code can take longer than the gateway waits, and a gateway can be busy.
         receipt = result if result.get("status") == "committed" else await commit(client, action)
         if not receipt["ok"]:

@@ -271,6 +271,8 @@ class ActiveModule:
     version: str = _json_field(_text)
     since_height: int = _json_field(_number)
     failing_rules: tuple[FailingRule, ...] = _json_field(_failing_rules)
+    hides: tuple[str, ...] = _json_field(_texts)
+    """The parts of the module's data that players do not see: ``state``, ``rows`` and ``events``."""
 
 
 def _modules(value: object) -> tuple[ActiveModule, ...] | None:

@@ -160,6 +160,17 @@ def visible_description(description: Mapping[str, Any]) -> dict[str, Any]:
     return {"actions": description["actions"], "modules": modules}
 
 
+def hidden_parts(module: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the parts of a module's data that players do not see, given its description: state, rows and events.
+
+    The description does not tell recipients from other values of an event's field ``to``, so events may be listed
+    although they are all public.
+    """
+    has_recipients = any("to" in schema.get("properties", ()) for schema in module["events"].values())
+    parts = {"state": module.get("view"), "rows": module.get("private_rows"), "events": has_recipients}
+    return tuple(part for part, is_hidden in parts.items() if is_hidden)
+
+
 def table_names(description: Mapping[str, Any]) -> list[str]:
     """Return the names of the tables that players can read, given the full or the visible description of a world."""
     return [*_table_prefixes(description["modules"], "")]

@@ -99,6 +99,13 @@ EXPOSED_UNPROTECTED = "ExposedUnprotected"
 #: Event: Warning.
 RULES_FAILING = "RulesFailing"
 
+#: World (False): The rules keep secrets, but anyone can read them. This is only a warning, and the condition is absent
+#: otherwise.
+#: Reason: An active module has a view or a private table, and a client without a token or any peer can read the world.
+#: Action: Give players only the role `Player`. See docs/guides/private-state.md.
+#: Event: Warning.
+SECRETS_EXPOSED = "SecretsExposed"
+
 #: Validator (True): The validator has all blocks.
 IN_SYNC = "InSync"
 

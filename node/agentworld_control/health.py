@@ -15,7 +15,7 @@ from typing import Any
 from agentworld_control import conditions as reasons
 from agentworld_control import health_checks
 from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, true, unknown
-from agentworld_control.modules.observed import check_rules
+from agentworld_control.modules.observed import MODULE_CONDITIONS, check_modules
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 
@@ -40,6 +40,7 @@ _OPTIONAL_HEALTHY_STATUS = {
     reasons.CERTIFICATE_VALID: TRUE,
     reasons.EXPOSED_UNPROTECTED: FALSE,
     reasons.RULES_FAILING: FALSE,
+    reasons.SECRETS_EXPOSED: FALSE,
 }
 """The healthy status of the condition types that only some Worlds have, such as protected or exposed ones."""
 
@@ -159,7 +160,7 @@ def evaluate_health(
         *health_checks.check_moving(now),
         *health_checks.check_alerts(now, before),
         *health_checks.check_reachability(now),
-        *check_rules(now.statuses, before),
+        *check_modules(now.topology.world.spec, now.statuses, before),
     ]
 
 
@@ -199,7 +200,7 @@ def merge_findings(found: Sequence[Condition]) -> list[Condition]:
             ]
             first = dataclasses.replace(first, message=". Also ".join([first.message, *other_messages]))
         result.append(first)
-    result += [item for item in found if item.type == reasons.RULES_FAILING]
+    result += [item for item in found if item.type in MODULE_CONDITIONS]
     return sorted(
         result, key=lambda item: (item.status == _HEALTHY_STATUS.get(item.type), item.type != reasons.DEGRADED)
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shlex
 import signal
@@ -12,6 +13,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import segno
 
 from agentworld_node.supervisor.processes import start_time
 from tests.integration.worlds import CLI, run_cli
@@ -123,12 +125,36 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
             int(pid) for path in folder.glob("nodes/*/pid") for pid in re.findall(r'"pid": (\d+)', path.read_text())
         ]
     assert dev.process.returncode == 0, dev.text()
+    assert "joined at" not in dev.text().partition("try it: ")[0], "the command's own agents are not shown"
     assert nodes
     assert not any(map(start_time, nodes)), "its world has ended with it"
 
+    gateway = dev.text().partition("open the web UI: ")[2].split()[0]
+    monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)  # as `up` advises; the world at that address is now stopped
     async with session(lake, tmp_path / "second") as dev:
         await dev.says("lake keeps its current state")
         assert "lake 1.0.0 is active" in dev.text()
+        assert f"open the web UI: {gateway}" in dev.text()
+
+
+async def test_two_projects_run_at_once_and_nodes_import_nothing_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
+        monkeypatch.delenv(name, raising=False)
+    first, second = tmp_path / "a" / "lake.py", tmp_path / "b" / "lake.py"
+    for file, verb in ((first, "fish"), (second, "drink")):
+        file.parent.mkdir()
+        file.write_text(LAKE.replace("lake.fish", f"lake.{verb}"), encoding="utf-8")
+    (tmp_path / "random.py").write_text("raise SystemExit('imported from the working directory')", encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    async with session(first, tmp_path / "first") as one, session(second, tmp_path / "second") as two:
+        for dev in (one, two):
+            await dev.says("try it: ")
+            assert "lake 1.0.0 is active" in dev.text()
+            caught = await run_cli(*shlex.split(dev.text().partition("try it: agentworld ")[2].splitlines()[0]))
+            assert "lake returned 99" in caught.stdout, caught.stdout + caught.stderr
 
 
 async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(
@@ -149,7 +175,15 @@ async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fue
     assert re.search(r"dice ran out of fuel at File .*dice.py.*, line 7, in spin", line)
 
 
-async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def qr_code(link: str) -> str:
+    rows = [*segno.make_qr(link, error="L").matrix_iter(border=4)]
+    pairs = zip(rows[1::2], rows[2::2], strict=True)
+    return "\n".join("".join("█▀▄ "[2 * a + b] for a, b in zip(*pair, strict=True)) for pair in pairs)
+
+
+async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_secrets(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
@@ -159,6 +193,25 @@ async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypat
     monkeypatch.setenv("AGENTWORLD_SHARE_AT", "127.0.0.1")
     async with session(inn, tmp_path / "out", "--quiet", "--share") as dev:
         await dev.says("ZeroDivisionError")
+        await dev.says("Scan to play")
+        links = json.loads((await run_cli("share", "inn", "-o", "json")).stdout)["shared"]
+        assert qr_code(links["play"]) in dev.text()
+
+        inn.write_text(f"{rules}    emit('inn.whispers', to=['ada'])\n", encoding="utf-8")
+        await dev.says("the rules now have secrets")
+
+        async def is_safe() -> bool:
+            return qr_code(links["player"]) in (await run_cli("share", "inn")).stdout
+
+        await until(is_safe, "the QR code is the link of a player")
+
+        inn.write_text(f"{rules}guests = rows('guests', private=True)\n", encoding="utf-8")
+
+        async def is_noted() -> bool:
+            return "SecretsExposed: the rules of inn" in (await run_cli("status", "-g", gateway)).stdout
+
+        gateway = dev.text().partition("open the web UI: ")[2].split()[0]
+        await until(is_noted, "status notes that the secrets are readable")
     assert "inn 1.0.0 is active" in dev.text()
     assert 'inn.asks {"fee"' not in dev.text()
     assert "inn.py --quiet --share" in dev.text(), "the command that goes on has both"

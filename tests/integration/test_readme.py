@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.cli.commands.dev import dev_world_dir
+from agentworld_node.cli.dev.target import dev_world_dir
 from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests import readme
@@ -30,7 +30,7 @@ HEADING = "Write rules in Python"
 def avoid_default_port(rules: Path) -> None:
     """Make ``agentworld dev`` use a free port, because port 8080 belongs to the developer's own worlds.
 
-    The command has no option for the port, but it reuses the port that is recorded in the world's directory.
+    The README's command has no --port, but it reuses the port that is recorded in the world's directory.
     """
     with socket.create_server((LOOPBACK, 0)) as probe:
         port = probe.getsockname()[1]

@@ -32,7 +32,7 @@ from tests.waiting import until
 
 SECONDS = 200.0
 """Timeout for waits. Only a hang reaches it, even where a process needs a minute to start."""
-CLI = (sys.executable, "-m", "agentworld_node")
+CLI = (sys.executable, "-P", "-m", "agentworld_node")
 
 FAST = {
     "consensus": {"blockInterval": "100ms"},

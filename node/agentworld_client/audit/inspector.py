@@ -7,13 +7,15 @@ VerificationFailed is raised and no data is returned.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 
 from agentworld_client.audit.checkpoint import fetch_directories, is_missing, prove_genesis
 from agentworld_client.audit.history import chain_at, state_at, walk
+from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError, VerificationFailed
+from agentworld_client.events import module_state
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
 from agentworld_client.source import WorldSource
@@ -29,6 +31,7 @@ from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import MAX_KEY_BYTES, StateProof, Tree, verify_proof
 
 __all__ = ["RECEIPTS_LIMIT", "Inspector", "check_trusted"]
@@ -92,6 +95,28 @@ class Inspector:
             "value_cbor": data.hex(),
             "proof": proof,
         }
+
+    async def module_state(self, module_id: str, *, height: int | None = None) -> dict[str, Any]:
+        """Return a module's decoded ``state``, in addition to the fields of ``state``. Raises NotFound without one.
+
+        A module that has never changed its state has none stored. The result then has only the ``height``, the initial
+        ``state`` and the ``proof``, which is empty if a gateway has reported that state.
+        """
+        with suppress(NotFound):
+            stored = await self.state(ModuleStateRecord.key(module_id).decode(), height=height)
+            record = ModuleStateRecord.decode(bytes.fromhex(stored["value_cbor"]))
+            return stored | {"state": document(module_state(record.state))}
+        proof: list[str] = []
+        if height is None and isinstance(self._source, GatewayClient):
+            description = await self._source.description()
+            height = description["height"]
+        else:
+            height, tree, proof = await self._rebuild_state(height)
+            description = description_of(tree)
+        if module_id not in description["modules"]:
+            remedy = f"the modules are: {', '.join(description['modules']) or 'none'}"
+            raise NotFound("is not an active module", field="module", value=module_id, remedy=remedy)
+        return {"height": height, "state": description["modules"][module_id]["start"] or {}, "proof": proof}
 
     async def view(
         self, agent_id: str, sandbox: Sandbox, *, height: int | None = None, events_from: int | None = None

@@ -6,18 +6,22 @@ import asyncio
 import json
 import re
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any
-
-from mcp.server.auth.middleware.bearer_auth import AuthenticatedUser
-from mcp.types import INVALID_REQUEST
+from typing import Any, Protocol
 
 from agentworld_core.access import parse_bearer_token
 
 RECHECK_SECONDS = 1.0
+_INVALID_REQUEST = -32600  # the error code of JSON-RPC
 
 _Message = dict[str, Any]
 _Receive = Callable[[], Awaitable[_Message]]
 _Send = Callable[[_Message], Awaitable[None]]
+
+
+class User(Protocol):
+    """The part of the MCP library's authenticated user that the guard reads."""
+
+    username: str
 
 
 class HttpGuard:
@@ -29,7 +33,7 @@ class HttpGuard:
     def __init__(
         self,
         app: Callable[[Any, Any, Any], Awaitable[None]],
-        authenticate: Callable[[str], AuthenticatedUser | None],
+        authenticate: Callable[[str], User | None],
         *,
         hosts: Collection[str],
         token_source: str,
@@ -61,7 +65,7 @@ class HttpGuard:
             elif exchange.is_revoked and not exchange.has_ended:
                 await send({"type": "http.response.body"})
 
-    def _is_user(self, token: str, user: AuthenticatedUser) -> bool:
+    def _is_user(self, token: str, user: User) -> bool:
         current = self._authenticate(token)
         return current is not None and current.username == user.username
 
@@ -106,7 +110,7 @@ class _Exchange:
 
 async def _refuse(send: _Send, status: int, message: str, *, challenge: bytes = b"") -> None:
     """Answer an HTTP request with a JSON-RPC error, because clients show no other text."""
-    error = {"code": INVALID_REQUEST, "message": message}
+    error = {"code": _INVALID_REQUEST, "message": message}
     await _send_json(send, status, {"jsonrpc": "2.0", "id": None, "error": error}, challenge=challenge)
 
 

@@ -14,10 +14,13 @@ from agentworld_client.status import ActiveModule, NodeStatus
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, StoredConditions, true
+from agentworld_core.access import Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import World
+from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import Genesis, manifest_of, split_modules
 
+MODULE_CONDITIONS = (reasons.RULES_FAILING, reasons.SECRETS_EXPOSED)
 MAX_DESCRIBED_FAILURES = 4
 _FAILURE_REMEDY = "Correct the rules; `agentworld events module.call_failed` shows the full errors"
 _VIEW_REMEDY = "The log of a gateway has the full error of a view"
@@ -73,17 +76,34 @@ def describe_failures(modules: Iterable[ActiveModule]) -> str:
     return ". ".join(parts)
 
 
-def check_rules(statuses: Mapping[str, NodeStatus], before: StoredConditions) -> Iterator[Condition]:
-    """Yield the World's condition RulesFailing if rules fail. It stays as it is while no node is in sync."""
+def check_modules(spec: WorldSpec, statuses: Mapping[str, NodeStatus], before: StoredConditions) -> Iterator[Condition]:
+    """Yield the World's conditions RulesFailing and SecretsExposed if they apply. They stay while nodes are behind."""
     observed = observe_modules(statuses)
     if observed is not None:
-        message = describe_failures(observed.active.values())
+        modules = observed.active.values()
+        messages = [describe_failures(modules), _describe_exposed_secrets(spec, modules)]
     elif any(status.in_sync for status in statuses.values()):
-        message = ""  # these nodes are too old to report their modules, so they would never end the condition
+        return  # these nodes are too old to report their modules, so they would never end a condition
     else:
-        message = before.get(reasons.RULES_FAILING, {}).get("message", "")
-    if message:
-        yield true(reasons.RULES_FAILING, reasons.RULES_FAILING, message)
+        messages = [before.get(kind, {}).get("message", "") for kind in MODULE_CONDITIONS]
+    yield from (true(kind, kind, message) for kind, message in zip(MODULE_CONDITIONS, messages, strict=True) if message)
+
+
+def _describe_exposed_secrets(spec: WorldSpec, modules: Iterable[ActiveModule]) -> str:
+    """Return a message if anyone can read the views' states or the private tables, or else an empty string."""
+    access = spec.gateway.access
+    if access is None:
+        reader, remedy = "every client", "Set spec.gateway.access, and give players tokens with the role Player"
+    elif Role(access.anonymous).includes(Role.READ):
+        reader, remedy = "every client", "Set spec.gateway.access.anonymous to None or Player"
+    elif spec.network.peers != "Members":
+        reader, remedy = "every node that connects to a peer port", "Set spec.network.peers to Members"
+    else:
+        return ""
+    with_secrets = [module.module_id for module in modules if {"state", "rows"} & {*module.hides}]
+    return (
+        f"the rules of {listing(with_secrets)} keep secrets, which {reader} can read. {remedy}" if with_secrets else ""
+    )
 
 
 def find_undeclared(

@@ -1,4 +1,4 @@
-"""Build the response of ``/v1/description``, and cache it for as long as the active modules stay the same."""
+"""Describe the active modules for ``/v1/description`` and ``/v1/status``, and cache that while they stay the same."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.description import description_of
+from agentworld_client.description import described_by, description_of
+from agentworld_client.visibility import hidden_parts
+from agentworld_core.world.modules.apply import read_artifact
+from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
-from agentworld_core.world.state import read_rules
+from agentworld_core.world.state import StateDraft, read_rules
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.state_view import StateView
 
@@ -49,3 +52,25 @@ class Descriptions:
             if len(text) <= MAX_CACHED_BYTES:
                 self._key, self._cached = key, (description, text)
             return description, text
+
+
+class HiddenParts:
+    """Finds the data that the active modules hide from players. The code of each module is read only once."""
+
+    def __init__(self) -> None:
+        self._by_hash: dict[str, tuple[str, ...]] = {}
+
+    def read(self, tree: Tree) -> dict[str, tuple[str, ...]]:
+        """Return the result of ``hidden_parts`` for each active module of a state, by module id."""
+        table, previous = open_table(tree), self._by_hash
+        modules = table.modules if table else ()
+        self._by_hash = {
+            module.wasm_hash: previous[module.wasm_hash] if module.wasm_hash in previous else _read_parts(tree, module)
+            for module in modules
+        }
+        return {module.module_id: self._by_hash[module.wasm_hash] for module in modules}
+
+
+def _read_parts(tree: Tree, module: ModuleManifest) -> tuple[str, ...]:
+    code = read_artifact(StateDraft(tree), module.wasm_hash) or b""
+    return hidden_parts(described_by([(module, code)])["modules"][module.module_id])

@@ -12,6 +12,7 @@ from agentworld_client.status import (
     IN_SYNC,
     LAGGING,
     SYNCING,
+    ActiveModule,
     AlertsState,
     Epoch,
     EvidenceSummary,
@@ -27,6 +28,7 @@ from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
 from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
+from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
@@ -40,6 +42,7 @@ class StatusReporter:
         self._started_at = time.monotonic()
         self._version = metadata.version("agent-world")  # cached, because this reads a file
         self._open_proposals = OpenProposals()
+        self._hidden_parts = HiddenParts()
         register_gauges(node)
 
     def status(self) -> NodeStatus:
@@ -109,11 +112,17 @@ class StatusReporter:
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
             open_proposals=self._open_proposals.read(chain.tree),
-            modules=ledger.failing_rules.report(chain.tree) if ledger.executes else None,
+            modules=self._active_modules() if ledger.executes else None,
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
             access_revision="" if node.access is None else node.access.revision,
         )
+
+    def _active_modules(self) -> tuple[ActiveModule, ...]:
+        ledger = self._node.ledger
+        hidden = self._hidden_parts.read(ledger.chain.tree)
+        modules = ledger.failing_rules.report(ledger.chain.tree)
+        return tuple(dataclasses.replace(module, hides=hidden.get(module.module_id, ())) for module in modules)
 
     def consensus(self) -> dict[str, Any]:
         """Return the response of ``GET /v1/consensus``. Durations are in milliseconds, and unknown values are None."""

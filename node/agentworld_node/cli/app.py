@@ -33,7 +33,7 @@ from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.local_worlds import explain_unreachable
 from agentworld_node.cli.options import OutputOption
-from agentworld_node.cli.registry import ALIASES, MODULES, SECTIONS
+from agentworld_node.cli.registry import ALIASES, GUESSES, MODULES, SECTIONS
 from agentworld_node.cli.release import checked_version, print_version
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
@@ -138,6 +138,8 @@ class LazyGroup(Group):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Import the module of the requested command, and replace its stub with the real command."""
         name = args[0]
+        if name in GUESSES and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {name!r}. {GUESSES[name]}")
         if name in MODULES:
             try:
                 import_module(MODULES[name])

@@ -67,10 +67,11 @@ class LocalWorld:
     gateway: str
 
 
-def world_dir_by_name(name: str, data: Path | None) -> Path:
-    """Return the directory of the world called ``name``.
+def world_dir_by_name(name: str, data: Path | None, *, prefer_running: bool = False) -> Path:
+    """Return the directory of the world that ``agentworld list`` shows as ``name``.
 
-    The name takes precedence over AGENTWORLD_DATA. Raises InvalidField if ``--data`` was given explicitly as well.
+    A world in the default location takes precedence over others with its name, and the name over AGENTWORLD_DATA.
+    Raises InvalidField if the name is still ambiguous, or if ``--data`` was given explicitly as well.
     """
     if data is not None and str(data) != os.environ.get(DATA_VARIABLE):
         raise InvalidField(
@@ -79,7 +80,19 @@ def world_dir_by_name(name: str, data: Path | None) -> Path:
             value=name,
             remedy="specify either the world's name or its directory",
         )
-    return default_base_dir() / check_id(name, field="WORLD")
+    default_dir = default_base_dir() / check_id(name, field="WORLD")
+    worlds = [world for world in local_worlds() if world.name == name or world.folder == default_dir]
+    if prefer_running:
+        worlds = [world for world in worlds if world.running] or worlds
+    if not worlds or any(world.folder == default_dir for world in worlds):
+        return default_dir
+    if len(worlds) > 1:
+        choices = [
+            f"{world_arguments(world.folder)} (of {project_of(world.folder) or 'no project'})" for world in worlds
+        ]
+        remedy = f"choose one with {' or '.join(choices)}"
+        raise InvalidField("several local worlds have this name", field="WORLD", value=name, remedy=remedy)
+    return worlds[0].folder
 
 
 def world_arguments(world_dir: Path) -> str:

@@ -86,6 +86,19 @@ ALIASES = {
 Both names behave identically. Command lists and shell completion of commands offer only the current name.
 """
 
+_RUN = "To run rules, use `agentworld dev FILE`. To start a world, use `agentworld up`."
+_LOGS = "A local world writes the files nodes/*/log in its data directory, which `agentworld list` shows."
+GUESSES = {
+    "help": "Use `agentworld --help`, or `agentworld COMMAND --help`.",
+    "run": _RUN,
+    "start": _RUN,
+    "serve": _RUN,
+    "stop": "To stop a world, use `agentworld down`.",
+    "log": _LOGS,
+    "logs": _LOGS,
+}
+"""Commands that other tools have and ``agentworld`` does not, each with a pointer to its counterpart."""
+
 
 def _module_name(command: str) -> str:
     """Return the full name of the module that implements a command."""

@@ -193,7 +193,7 @@ def print_world(state: WorldState) -> None:
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
-    print_links(state.shared, qr_code=False)
+    print_links(state.shared, has_secrets=state.may_have_secrets, qr_code=False)
     for module in state.modules:
         for change in module.for_clients:
             console.print(f"for clients: {change}", markup=False)
@@ -228,19 +228,23 @@ def print_access(state: WorldState) -> None:
     print_pairs("Access", pairs)
 
 
-def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
-    """Print the share links of a world, if any. With ``qr_code``, add a QR code of the play link and usage hints."""
+def print_links(links: Mapping[str, str], *, has_secrets: bool, qr_code: bool = True) -> None:
+    """Print the share links of a world, if any. With ``qr_code``, add a QR code of the link to play and usage hints.
+
+    If the rules have secrets, the link to play is the one with the role Player.
+    """
     if not links:
         return
-    names = {"play": "to play", "player": "own view", "look": "to watch", "fingerprint": "SHA-256", "to": "proxy to"}
-    print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
+    if has_secrets:
+        names = {"player": "to play", "look": "shows all secrets", "play": "shows all secrets, can act"}
+    else:
+        names = {"play": "to play", "player": "own view", "look": "to watch"}
+    names |= {"fingerprint": "SHA-256", "to": "proxy to"}
+    print_pairs("Invite others", [(label, links[name]) for name, label in names.items() if name in links])
     if qr_code:
         import segno
 
-        console.print(
-            'In a game with secrets, give players only "own view". The other links and the code show everything.'
-        )
-        rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
+        rows = [*segno.make_qr(links["player" if has_secrets else "play"], error="L").matrix_iter(border=4)]
         console.print("Scan to play:")
         for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
             # Each character covers two rows of the code. We draw the light cells, so that the code also scans on a dark

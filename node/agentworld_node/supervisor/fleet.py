@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import sys
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 from agentworld_client.credentials import Endpoint
+from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import NodeConfig
@@ -277,7 +277,7 @@ class Fleet:
         process = NodeProcess(
             node_id,
             folder,
-            command=(sys.executable, "-m", "agentworld_node", "node", "--config", str(folder / "config.json")),
+            command=agentworld_command("node", "--config", str(folder / "config.json")),
             prepare=lambda: self._prepare(node_id),
         )
         self._started_with[node_id] = self._configs[node_id]

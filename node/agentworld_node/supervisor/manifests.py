@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -30,6 +31,7 @@ from agentworld_node.util.yaml_documents import read_documents
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_FILES = 1000
+RULES_SUFFIXES = (".py", ".wasm")
 SUFFIXES = (".yaml", ".yml", ".json")
 
 
@@ -327,6 +329,11 @@ def _expand_paths(paths: Iterable[Path], complaints: list[Complaint]) -> Iterato
                 complaints.append(Complaint(str(path), "", error))
                 continue
             yield from files
+        elif path.suffix in RULES_SUFFIXES and path.exists():
+            error = InvalidField(
+                "contains rules, not manifests", remedy=f"use `agentworld dev {shlex.quote(str(path))}`"
+            )
+            complaints.append(Complaint(str(path), "", error))
         elif path.exists():
             yield path
         else:

@@ -91,8 +91,20 @@ class ModuleDeployer:
         modules = tuple(_as_served(self._current_state(module_id), world) for module_id in self._module_ids())
         are_settled = all(module.phase in ("Active", "Waiting") for module in modules)
         return dataclasses.replace(
-            world, modules=modules, undeclared_modules=self._undeclared, settled=world.settled and are_settled
+            world,
+            modules=modules,
+            undeclared_modules=self._undeclared,
+            may_have_secrets=self._may_have_secrets(modules),
+            settled=world.settled and are_settled,
         )
+
+    def _may_have_secrets(self, modules: Sequence[ModuleState]) -> bool:
+        if self._observed is None:
+            return True
+        active = self._observed.active
+        versions = {module_id: module.version for module_id, module in active.items()}
+        is_pending = any(item.phase != "Active" or versions.get(item.module_id) != item.version for item in modules)
+        return is_pending or any(module.hides for module in active.values())
 
     async def run_pass(self, world: WorldState) -> None:
         """Bring each module as close to its manifest as possible. An error becomes the status of that module."""

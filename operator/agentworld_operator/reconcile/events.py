@@ -15,7 +15,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import FAULT_REASONS
 from agentworld_control.conditions import FALSE, TRUE
-from agentworld_control.modules.observed import describe_undeclared
+from agentworld_control.modules.observed import MODULE_CONDITIONS, describe_undeclared
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
@@ -69,10 +69,10 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
 
 
 def _module_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    """Yield the events for rules that have started to fail, and for newly found modules without a manifest."""
-    failing = condition_of(status, reasons.RULES_FAILING)
-    if failing and not condition_of(before, reasons.RULES_FAILING):
-        yield EventRecord(reasons.RULES_FAILING, str(failing.get("message")), type=WARNING)
+    """Yield the events for rules that start to fail or to expose secrets, and for modules without a manifest."""
+    for kind in MODULE_CONDITIONS:
+        if (condition := condition_of(status, kind)) and not condition_of(before, kind):
+            yield EventRecord(kind, str(condition.get("message")), type=WARNING)
     if found := {*(status.get("undeclaredModules") or ())} - {*(before.get("undeclaredModules") or ())}:
         yield EventRecord(reasons.MODULE_UNDECLARED, describe_undeclared(found))
 

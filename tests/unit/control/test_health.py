@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
+from agentworld_client.status import IN_SYNC, ActiveModule, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
 from agentworld_control.conditions import Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
@@ -266,3 +266,25 @@ def test_degraded_lists_all_faults_with_those_of_the_backend_first() -> None:
     degraded = conditions_of(now, found=[true("Degraded", "NodeCrashing", "aurora-1 does not stay up")])["Degraded"]
     says = "aurora-1 does not stay up. Also InvalidKey: MembershipKey x: is gone"
     assert (degraded.reason, degraded.message) == ("NodeCrashing", says)
+
+
+PLAYERS = {"tokens": [{"name": "players", "role": "Player"}]}
+
+
+@pytest.mark.parametrize(
+    ("access", "peers", "hides", "remedy"),
+    [
+        (None, "Anyone", ("rows",), "Set spec.gateway.access,"),
+        ({"anonymous": "Read"}, "Members", ("state",), "spec.gateway.access.anonymous"),
+        ({"tokens": [{"name": "team", "role": "Submit"}]}, "Anyone", ("state",), "spec.network.peers"),
+        (PLAYERS, "Members", ("state", "rows"), None),
+        (None, "Anyone", ("events",), None),
+    ],
+)
+def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy) -> None:
+    spec = {"network": {"peers": peers}, **({"gateway": {"access": access}} if access else {})}
+    reported = {"modules": (ActiveModule(module_id="werewolf", hides=hides),)}
+    conditions = merge_findings(evaluate_health(situation(spec=spec, said=dict.fromkeys(NAMES, reported)), {}))
+    warnings = [item for item in conditions if item.type == "SecretsExposed"]
+    assert [remedy in item.message for item in warnings] == ([True] if remedy else [])
+    assert next(item.status for item in conditions if item.type == "Ready") == "True"

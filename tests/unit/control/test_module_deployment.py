@@ -29,6 +29,7 @@ from agentworld_core.world.modules import apply
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
 from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX
+from agentworld_node.cli.dev.origins import Origins
 from agentworld_node.cli.dev.session import DevSession
 from agentworld_node.cli.formats import Output
 from agentworld_node.module_files import ModuleFile
@@ -289,15 +290,17 @@ async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world: 
     assert (await plane.reaches("Active", module)).proposal == 1
 
 
-async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World) -> None:
+async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World, tmp_path) -> None:
     author = agent("gov")
     author.actor_id = deploy.create_helpers(author.signer, DEV_AGENT_PREFIX)[0].agent_id
-    session = DevSession(world.client, world.node.url, [author], Output.json)
+    session = DevSession(
+        world.client, world.node.url, [author], Output.json, origins=Origins(tmp_path, world.node.url, is_named=True)
+    )
     with pytest.raises(ActionNotTaken, match="no capability mail") as raised:
-        await session._activate(ModuleFile(CODE, {**MANIFEST, "required_caps": ["mail"]}))
+        await session._activate(ModuleFile(CODE, {**MANIFEST, "required_caps": ["mail"]}), tmp_path)
     assert (raised.value.code, await world.proposals()) == ("shadow_failed", ["rejected"])
-    assert await session._activate(ModuleFile(CODE, MANIFEST)) == ("1.0.0", world.node.height)
-    assert await session._activate(ModuleFile(CODE, MANIFEST)) == ("1.0.0", None)
+    assert await session._activate(ModuleFile(CODE, MANIFEST), tmp_path) == ("1.0.0", world.node.height)
+    assert await session._activate(ModuleFile(CODE, MANIFEST), tmp_path) == ("1.0.0", None)
 
 
 async def test_a_refused_upload_is_not_repeated(plane: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ from agentworld_client.agent import connect
 from agentworld_client.agent_keys import kept
 from agentworld_client.errors import ActionNotTaken, OutcomeUnknown
 from agentworld_client.keys import load, save
+from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.messages import Genesis
 from agentworld_node.supervisor.ports import free_port
@@ -34,6 +35,8 @@ async def test_agent_gets_receipts_and_errors_for_its_actions(
 ) -> None:
     save(signer("ada"), tmp_path / "ada.pem")
     async with connect(node.url, key=str(tmp_path / "ada.pem"), agent="ada") as ada:
+        with pytest.raises(ActionNotTaken, match=r"the agent ada is not registered; call register\(\) first"):
+            await ada.act("agent.move", to=[3, 4])
         await ada.register(1, 2)
         await ada.register()
         receipt = await ada.act("agent.move", to=[3, 4])
@@ -46,6 +49,10 @@ async def test_agent_gets_receipts_and_errors_for_its_actions(
         with pytest.raises(ActionNotTaken) as caught:
             await ada.act("agent.move", too=[3, 4])
         assert caught.value.remedy == text_snapshot
+        with pytest.raises(ActionNotTaken, match="timestamp_ms: is more than"):
+            await ada.submit(
+                Agent(ada.agent.signer, world_id="aurora", actor_id="ada", clock=lambda: 2**62).act("agent.leave", {})
+            )
         async for event in ada.events(receipt.height):
             if event.caused_by == receipt.action_id:
                 assert (event.kind, event.payload["to"]) == ("agent.moved", [3, 4])

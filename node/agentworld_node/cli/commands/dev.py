@@ -1,17 +1,18 @@
 """The ``agentworld dev`` command: hot reloading of rules.
 
-The command chooses a world, and runs a reload session (``cli.dev.session``) against it. If no suitable world is
-running, it starts a dev world, whose directory is derived from the path of the first file.
+The command chooses a world (``cli.dev.target``), starts it if necessary, and runs a reload session
+(``cli.dev.session``) against it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
+import fcntl
 import os
 import shlex
 import signal
+import time
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -23,9 +24,10 @@ from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
 )
-from agentworld_core.ids import id_like
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile, open_session, print_message
+from agentworld_node.cli.dev.share_links import watch_share_links
+from agentworld_node.cli.dev.target import choose_target, dev_world_dir, dev_world_name
 from agentworld_node.cli.dev.time_keys import handle_time_keys
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.genesis_options import FuelLimit, Seed, genesis_fields
@@ -33,25 +35,21 @@ from agentworld_node.cli.local.sharing import share_world
 from agentworld_node.cli.local.supervision import clear_world, log_to_file, migration_notices
 from agentworld_node.cli.local.world_choice import minimal_manifests
 from agentworld_node.cli.local_worlds import (
-    default_base_dir,
     local_world,
-    local_worlds,
-    loopback_port,
     record_world,
     world_arguments,
     world_dir_for_gateway,
 )
-from agentworld_node.cli.options import DEFAULT_GATEWAY, OutputOption, Settings, Share
+from agentworld_node.cli.options import OutputOption, Settings, Share
 from agentworld_node.module_files import parse_parameters
-from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.manifests import ManifestSet
 from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldDir, last_port
 from agentworld_node.util.interpreter import check_interpreter
 
-DEV_WORLDS_DIR = ".dev"  # A world name cannot contain a dot, so this cannot collide with a world.
 GATEWAY_PORT = 8080
+START_TURN_SECONDS = 60.0
 
 
 @command(app)
@@ -80,8 +78,19 @@ async def dev(
             "-g",
             envvar="AGENTWORLD_GATEWAY",
             metavar="URL",
-            help="Gateway of a world on this machine. Default:"
-            " the world on port 8080, or else a dedicated development world.",
+            help="Gateway of a world on this machine. Default: the world on port 8080 if no rules of another"
+            " project would be replaced there, or else a development world for the first FILE.",
+        ),
+    ] = None,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            "--port",
+            "-p",
+            min=0,
+            max=65535,
+            help="Run the development world on this port, or with 0 on any free port."
+            " Default: its previous port or 8080, if that is free.",
         ),
     ] = None,
     everything: Annotated[
@@ -109,23 +118,27 @@ async def dev(
     parameters = parse_parameters(files, settings)
     sources = [WatchedFile(file, parameters.get(file)) for file in files]
     world_dir = dev_world_dir(files[0])
-    address = gateway or running_gateway(world_dir)
-    if fresh:
-        _reset_dev_world(world_dir, address)
+    target = await choose_target(files, gateway, port=port, fresh=fresh)
+    if target.notice:
+        print_message(output, {"notice": target.notice}, target.notice)
+    if fresh and world_dir.exists():
+        clear_world(world_dir)
     async with contextlib.AsyncExitStack() as stack:
-        world_task: asyncio.Task[None] | None = None
+        address, world_task = target.gateway, None
         if address is None:
             flags = [flag for flag, is_set in (("--all", everything), ("--quiet", quiet), ("--share", share)) if is_set]
             options = [*(f"--set={setting}" for setting in settings or []), *flags]
-            started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output, genesis))
-            address, world_task = started[0], started[1]
-        session = await stack.enter_async_context(open_session(address, output, seed=seed, fuel_limit=fuel_limit))
+            own_world = _run_dev_world(world_dir, files, options, output, genesis, port=target.port)
+            address, world_task = await stack.enter_async_context(own_world)
+        session = await stack.enter_async_context(
+            open_session(address, output, seed=seed, fuel_limit=fuel_limit, own_dir=world_dir, is_named=target.is_named)
+        )
         if share and (shared_dir := world_dir_for_gateway(address)):
             links = await share_world(shared_dir)
             if output is Output.json:
                 print_json(links.document)
-            else:
-                links.show()
+        if world_task is None:
+            _name_world(address, output)
         stack.callback(session.flush_repeat_counts)
         jobs = [
             session.watch(sources, prune=prune),
@@ -134,6 +147,7 @@ async def dev(
         ]
         if output is not Output.json:
             jobs.append(handle_time_keys(address, world_outlives=not world_task))
+            jobs.append(watch_share_links(address, sources, should_print=share))
         await _run_until_stopped(jobs, world_task)
     if world_task is None:
         print_message(output, {"gateway": address}, f"the world at {address} keeps running with the active rules")
@@ -159,52 +173,49 @@ async def _run_until_stopped(jobs: Sequence[Coroutine[Any, Any, Any]], world_tas
             raise result
 
 
-def dev_world_dir(file: Path) -> Path:
-    """Return the directory of the dev world for a rules file.
+def _name_world(gateway: str, output: Output) -> None:
+    """Say which world is about to be changed, because this command has not started it."""
+    world_dir = world_dir_for_gateway(gateway)
+    if world_dir is not None and (world := local_world(world_dir)) is not None:
+        message = f"deploying to the running world {world.name} at {gateway}, which stores its data in {world_dir}"
+        print_message(output, {"world": world.name, "gateway": gateway, "data": str(world_dir)}, message)
 
-    It is unique to the file's path and stable across runs.
+
+@contextlib.asynccontextmanager
+async def _turn_to_start(directory: Path) -> AsyncIterator[None]:
+    """Wait until no other development world is starting. Two that start together would find the same port free.
+
+    A world can take long to load, so the wait ends after START_TURN_SECONDS even without a turn.
     """
-    path = file.resolve()
-    return (
-        default_base_dir()
-        / DEV_WORLDS_DIR
-        / f"{_world_name_for(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
-    )
+    descriptor, deadline = os.open(directory, os.O_RDONLY), time.monotonic() + START_TURN_SECONDS
+    try:
+        while time.monotonic() < deadline:
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            await asyncio.sleep(POLL_SECONDS)
+        yield
+    finally:
+        os.close(descriptor)
 
 
-def running_gateway(dev_dir: Path) -> str | None:
-    """Return the gateway of the running world to use without ``--gateway``, or None if one must be started.
-
-    The dev world in ``dev_dir`` takes precedence over the world on the default port.
-    """
-    running = [world for world in local_worlds() if world.running]
-    for world in running:
-        if world.folder == dev_dir:
-            return world.gateway
-    default_port = loopback_port(DEFAULT_GATEWAY)
-    return next((world.gateway for world in running if loopback_port(world.gateway) == default_port), None)
-
-
-def _world_name_for(file: Path) -> str:
-    """Derive a valid world name from the name of a rules file."""
-    return id_like(file.stem)[:40].rstrip("-") or "rules"
-
-
-def _reset_dev_world(world_dir: Path, gateway: str | None) -> None:
-    """Delete the blocks and keys of the dev world, for ``--fresh``.
-
-    Raises InvalidField if ``gateway`` is set, which means that the command targets a running world.
-    """
-    if gateway is not None:
-        remedy = "stop the other `agentworld dev` first" if is_running(world_dir) else "omit --fresh"
-        raise InvalidField(f"cannot reset the world at {gateway} because it is running", field="--fresh", remedy=remedy)
-    if world_dir.exists():
-        clear_world(world_dir)
+def _prepare(world_dir: Path) -> None:
+    try:
+        WorldDir(world_dir).prepare()
+    except InvalidField as error:  # it names the option --data, which this command does not have
+        remedy = "set XDG_DATA_HOME to a writable directory, under which development worlds are stored"
+        raise InvalidField(error.message, field=str(world_dir), remedy=remedy) from error
 
 
 @contextlib.asynccontextmanager
 async def _run_dev_world(
-    world_dir: Path, files: Sequence[Path], options: Sequence[str], output: Output, genesis: Mapping[str, Any]
+    world_dir: Path,
+    files: Sequence[Path],
+    options: Sequence[str],
+    output: Output,
+    genesis: Mapping[str, Any],
+    *,
+    port: int | None = None,
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
     """Run the dev world in this process, creating it if needed, and yield its gateway URL and supervisor task.
 
@@ -212,29 +223,33 @@ async def _run_dev_world(
     resumes it, including the command-line ``options``.
     """
     check_interpreter()
-    name = _world_name_for(files[0])
+    name = dev_world_name(files[0])
     existing = local_world(world_dir)
     spec = {"gateway": {"replicas": 0}, **({"genesis": genesis} if genesis else {})}
     reading = minimal_manifests(name, **spec) if existing is None else ManifestSet((), ())
-    WorldDir(world_dir).prepare()
+    _prepare(world_dir)
     log_to_file(world_dir / "supervisor.log")
     raise_open_file_limit()
-    port = None if is_free(last_port(world_dir, name) or GATEWAY_PORT) else 0
-    supervisor = Supervisor(world_dir, port=port)
     for notice in migration_notices(world_dir):
         print_message(output, {"notice": notice}, notice)
     message = f"starting world {name}; it runs until Ctrl-C and stores its data in {world_dir}"
     print_message(output, {"world": name, "data": str(world_dir)}, message)
+    starting = contextlib.AsyncExitStack()
+    await starting.enter_async_context(_turn_to_start(world_dir.parent))
+    if port is None and not is_free(last_port(world_dir, name) or GATEWAY_PORT):
+        port = 0
+    supervisor = Supervisor(world_dir, port=port)
     supervisor_task = asyncio.create_task(
         supervisor.run(
             reading.manifests, ready=lambda _applied: record_world(world_dir, str(files[0].resolve().parent))
         )
     )
     try:
-        while not supervisor.state.is_up and not supervisor_task.done():
-            if supervisor.state.blocker:
-                raise NotAvailable(f"the world cannot start: {supervisor.state.blocker}")
-            await asyncio.sleep(POLL_SECONDS)
+        async with starting:
+            while not supervisor.state.is_up and not supervisor_task.done():
+                if supervisor.state.blocker:
+                    raise NotAvailable(f"the world cannot start: {supervisor.state.blocker}")
+                await asyncio.sleep(POLL_SECONDS)
         if supervisor_task.done():
             await supervisor_task
             raise NotAvailable("the world was stopped during startup")

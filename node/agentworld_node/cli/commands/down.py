@@ -30,7 +30,7 @@ async def down(
         agentworld down
         agentworld down aurora
     """
-    world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir()
+    world_dir = world_dir_by_name(world, data, prefer_running=True) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
     if not await stop_world(world_dir):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"

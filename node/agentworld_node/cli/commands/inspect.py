@@ -18,7 +18,7 @@ from agentworld_client.player import PlayerClient, PlayerWorld, find_player_key,
 from agentworld_client.submit import Agent
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
-from agentworld_core.ids import check_id
+from agentworld_core.ids import check_id, is_id
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.json_values import HEX, render
@@ -70,14 +70,28 @@ async def block(
 
 @command(inspect_app)
 async def state(
-    key: Annotated[str, typer.Argument(metavar="ID", help="A state key, such as meta or mail/ada/….")],
+    key: Annotated[str, typer.Argument(metavar="ID", help="A module ID, or a state key such as meta or mail/ada/….")],
     genesis_hash: GenesisHash = None,
     height: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show the value of a state key."""
-    return await _state_value_answer(source or gateway, genesis_hash, key, height)
+    """Show the state of a module, or the value of a state key.
+
+    Examples:
+        agentworld inspect state lake
+        agentworld inspect state row/town/people/ada
+    """
+    try:
+        return await _state_value_answer(source or gateway, genesis_hash, key, height)
+    except NotFound as error:
+        if error.field != "key" or not is_id(key):
+            raise
+        try:
+            return await _module_state_answer(source or gateway, genesis_hash, key, height)
+        except NotFound as module_error:
+            error.remedy = f"it is not a module either; {module_error.remedy}"
+            raise error from None
 
 
 @command(inspect_app)
@@ -314,6 +328,16 @@ async def _state_value_answer(location: str, genesis_hash: str | None, key: str,
     pairs += [("height", document["height"]), ("state root", document["state_root"])]
     shown = [(str(name), _format_value(item)) for name, item in pairs]
     return _answer_with_proof(document, lambda: print_pairs(escape(document["key"]), shown))
+
+
+async def _module_state_answer(location: str, genesis_hash: str | None, module_id: str, height: int | None) -> Answer:
+    async with _open_inspector(location, genesis_hash) as inspector:
+        document = await inspector.module_state(module_id, height=height)
+    value = document["state"]
+    pairs = value.items() if isinstance(value, dict) else [("value", value)]
+    shown = [(str(name), _format_value(item)) for name, item in pairs]
+    title = f"State of {module_id} after block {document['height']}"
+    return _answer_with_proof(document, lambda: print_pairs(title, shown))
 
 
 @contextmanager

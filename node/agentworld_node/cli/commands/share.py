@@ -43,16 +43,19 @@ async def share(
 ) -> Answer:
     """Share a world that runs on this machine: print links for viewing and for playing, and a QR code.
 
-    The link "own view" has the role Player: its holders can act, and see only what the rules show to their own agent.
-    Requests without a link are rejected. Sharing ends when the world stops, and the links stay the same when you share
-    it again.
+    If the rules have secrets, the link to play and the QR code have the role Player: their holders see only what the
+    rules show to their own agent. Requests without a link are rejected. Sharing ends when the world stops, and the
+    links stay the same when you share it again.
 
     Examples:
         agentworld share
         agentworld share --renew
         agentworld share --off
     """
-    world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir(command="share")
+    if world:
+        world_dir = world_dir_by_name(world, data, prefer_running=True)
+    else:
+        world_dir = data or only_running_world_dir(command="share")
     if certificate:
         if public or renew or off:
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")

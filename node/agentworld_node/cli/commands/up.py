@@ -25,6 +25,7 @@ from typing import Annotated, Any, TextIO
 
 import typer
 
+from agentworld_client.util.child_process import agentworld_command
 from agentworld_client.util.extras import native_notice
 from agentworld_client.util.input_files import STANDARD_INPUT, read_file
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
@@ -167,7 +168,23 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
     log_to_file(world_dir / "supervisor.log")
     sys.stdout, sys.stderr = _best_effort_stream(sys.stdout), _best_effort_stream(sys.stderr)
     view = _create_view(output)
-    supervisor = Supervisor(world_dir, port=port, on_state=view.show)
+    is_announced = output is Output.json
+
+    def show(state: WorldState) -> None:
+        nonlocal is_announced
+        view.show(state)
+        # The choice of the link to play depends on the rules, so we also wait for their deployment.
+        if is_announced or state.phase == "Stopping" or not state.is_up or state.describe_modules("Progressing"):
+            return
+        is_announced = True
+        # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
+        log_file = world_dir / OUTPUT_FILE
+        is_logged = log_file.exists() and os.path.samestat(log_file.stat(), os.fstat(1))
+        _print_getting_started(
+            dataclasses.replace(state, shared={}) if is_logged else state, is_new=is_new, detached=False
+        )
+
+    supervisor = Supervisor(world_dir, port=port, on_state=show)
 
     def ready(applied: ApplyResult) -> None:
         record_world(world_dir, choice.project)
@@ -177,12 +194,6 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         # Omit the notices if we generated the default manifests ourselves, because the user did not write them.
         notices = [*reading.notices, *applied.notices, *secret_notices] if choice.files or not reading.manifests else []
         print_applied(applied.outcomes, notices)
-        # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
-        is_logged = (world_dir / OUTPUT_FILE).exists() and os.path.samestat(
-            (world_dir / OUTPUT_FILE).stat(), os.fstat(1)
-        )
-        state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
-        _print_getting_started(state, is_new=is_new, detached=False)
 
     raise_open_file_limit()
     loop = asyncio.get_running_loop()
@@ -218,7 +229,7 @@ def _start_detached(
     """Start ``agentworld up`` for the world as a background process, and return the process."""
     WorldDir(world_dir).prepare()
     _refuse_running(world_dir)
-    arguments = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world_dir.absolute())]
+    arguments = agentworld_command("up", "--data", str(world_dir.absolute()))
     paths = [path if path == STANDARD_INPUT else path.absolute() for path in files]
     arguments += [part for path in paths for part in ("--filename", str(path))]
     if port is not None:
@@ -259,7 +270,7 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")
     print_line("")
-    print_links(state.shared)
+    print_links(state.shared, has_secrets=state.may_have_secrets)
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:

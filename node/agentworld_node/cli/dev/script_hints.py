@@ -1,8 +1,11 @@
-"""Static analysis of rules scripts for the hints of ``dev``: an example action, and changes to the initial state."""
+"""Static analysis of rules scripts for the hints of ``dev``: an example action, ``print``, and the initial state."""
 
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from agentworld_client.description import example
@@ -23,6 +26,17 @@ def find_example_action(source: str) -> tuple[str, dict[str, Any]] | None:
                     schema = signatures.payload(function) if isinstance(function, ast.FunctionDef) else None
                     return kind, example(schema) if schema else dict.fromkeys(_payload_fields(function), 1)
     return None
+
+
+def find_print(files: Iterable[Path]) -> str:
+    """Return the file and line of the first call of ``print`` in some scripts, or "" if there is none."""
+    for file in files:
+        with suppress(OSError, SyntaxError, ValueError):  # a possible import does not exist, or was just saved again
+            nodes = ast.walk(ast.Module(_parse_statements(file.read_bytes()), []))
+            functions = [node.func for node in nodes if isinstance(node, ast.Call)]
+            if lines := [name.lineno for name in functions if isinstance(name, ast.Name) and name.id == "print"]:
+                return f"{file.name}, line {min(lines)}"
+    return ""
 
 
 def initial_state_fingerprint(source: str) -> str:
@@ -46,7 +60,7 @@ def initial_state_fingerprint(source: str) -> str:
     return "\n".join(map(_serialize, [*assignments, *starts]))
 
 
-def _parse_statements(source: str) -> list[ast.stmt]:
+def _parse_statements(source: str | bytes) -> list[ast.stmt]:
     """Return the top-level statements of a script, or an empty list if it is nested too deeply to parse.
 
     A script at the parser's limit can fail here even though it was parsed successfully for the build.

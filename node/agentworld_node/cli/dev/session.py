@@ -25,6 +25,7 @@ from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, read_record
 from agentworld_client.submit import Agent
+from agentworld_client.visibility import hidden_parts
 from agentworld_control import conditions
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.deploy import create_helpers, deactivate_module, deploy_module
@@ -32,6 +33,7 @@ from agentworld_control.modules.plan import Deployment
 from agentworld_core.errors import (
     AgentWorldError,
     Busy,
+    InvalidField,
     NotFound,
     TimedOut,
     Unauthorized,
@@ -47,7 +49,8 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.dev.event_lines import is_failure, problem_key, styled_event
 from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.dev.log_throttle import LineThrottle
-from agentworld_node.cli.dev.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.dev.origins import Origins
+from agentworld_node.cli.dev.script_hints import find_example_action, find_print, initial_state_fingerprint
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.genesis_options import check_genesis_options
 from agentworld_node.cli.governance.keys import governance_signers
@@ -71,9 +74,18 @@ _SHOWN_KINDS = ("module.emitted", "module.call_failed")
 
 @contextlib.asynccontextmanager
 async def open_session(
-    gateway: str, output: Output, *, seed: str | None = None, fuel_limit: int | None = None
+    gateway: str,
+    output: Output,
+    *,
+    seed: str | None = None,
+    fuel_limit: int | None = None,
+    own_dir: Path | None = None,
+    is_named: bool = True,
 ) -> AsyncIterator[DevSession]:
     """Connect to a world, and yield a session that signs with its governance key.
+
+    ``own_dir`` is the directory of the files' development world. Unless the user has named the world, the session
+    changes no module that came from elsewhere.
 
     Raises Unauthorized unless a single governance key on this machine can change the world's rules, and InvalidField if
     the world does not have the given ``seed`` or ``fuel_limit``.
@@ -83,7 +95,8 @@ async def open_session(
         remedy = "pass --fresh to start over, or keep the development world's state with `agentworld fork`"
         check_genesis_options(genesis.parameters, seed, fuel_limit, remedy=remedy)
         dev_world_hint = "omit --gateway to use a development world"
-        if world_dir_for_gateway(gateway) is None:
+        world_dir = world_dir_for_gateway(gateway)
+        if world_dir is None:
             message = "the governance key of that world is not on this machine"
             remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
             raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
@@ -97,7 +110,8 @@ async def open_session(
             Agent(signer, world_id=genesis.world_id, actor_id=helper.agent_id)
             for helper in create_helpers(signer, DEV_AGENT_PREFIX)
         ]
-        yield DevSession(client, gateway, agents, output)
+        origins = Origins(world_dir, gateway, is_own_world=world_dir == own_dir, is_named=is_named)
+        yield DevSession(client, gateway, agents, output, origins=origins)
 
 
 class WatchedFile:
@@ -107,6 +121,9 @@ class WatchedFile:
         if not file.is_file():
             remedy = f"check the path; the current directory is {Path.cwd()}"
             raise NotFound("there is no such file", field="FILE", value=file, remedy=remedy)
+        if file.suffix.lower() in (".yaml", ".yml"):
+            remedy = f"to run it, use `{format_command('up', '-f', file)}`"
+            raise InvalidField("is a manifest, not rules", field="FILE", value=file, remedy=remedy)
         self.file = file
         self.parameters = parameters
         self.saves = FileWatcher(file, dependency_files)
@@ -114,13 +131,18 @@ class WatchedFile:
         self.module_id = ""
         self.active_label = ""
         self.start: str | None = None
+        self.has_print = False
+        self.may_have_secrets = True
 
 
 class DevSession:
     """Activates the rules in the watched files whenever they are saved, and prints the resulting events."""
 
-    def __init__(self, client: GatewayClient, gateway: str, agents: Sequence[Agent], output: Output):
+    def __init__(
+        self, client: GatewayClient, gateway: str, agents: Sequence[Agent], output: Output, *, origins: Origins
+    ):
         self._client = client
+        self._origins = origins
         self._gateway = gateway
         self._governor = Governor(client, agents[0])
         self._signers = [agents[0].signer]
@@ -156,6 +178,9 @@ class DevSession:
         may_prune = prune and all(source.module_id for source in sources)
         try:
             for module in await find_other_modules(self._client, module_ids):
+                files = [source.file for source in sources]
+                if module.from_dev and not await self._origins.may_remove(self._client, module.module_id, files):
+                    module = dataclasses.replace(module, from_dev=False)  # noqa: PLW2901 - it is another project's
                 await self._handle_other_module(module, prune=may_prune)
         except AgentWorldError as error:
             if _is_transient(error):
@@ -252,7 +277,7 @@ class DevSession:
 
     def _is_relevant(self, event: Mapping[str, Any]) -> bool:
         """Return False for bookkeeping and governance events, and for events of this session's own agents."""
-        is_ours = event["payload"].get("actor_id") in self._own_agent_ids
+        is_ours = any(event["payload"].get(name) in self._own_agent_ids for name in ("actor_id", "agent_id"))
         return not is_ours and (event["kind"] in _SHOWN_KINDS or not event["kind"].startswith(_HIDDEN_PREFIXES))
 
     async def _reload(self, source: WatchedFile) -> None:
@@ -263,7 +288,7 @@ class DevSession:
         started_at = time.monotonic()
         try:
             module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
-            version, height = await self._activate(module)
+            version, height = await self._activate(module, source.file)
         except AgentWorldError as error:
             if _is_transient(error):
                 source.saves.report_again()
@@ -272,6 +297,8 @@ class DevSession:
                 console.print(f"{source.active_label} stays active", style="dim")
             return
         module_id = source.module_id = str(module.manifest["module_id"])
+        described = described_by([(parse_manifest(module.manifest), module.code)])["modules"][module_id]
+        source.may_have_secrets = bool(hidden_parts(described))
         is_first = not source.active_label
         source.active_label = f"{module_id} {version}"
         seconds = round(time.monotonic() - started_at, 1)
@@ -290,6 +317,10 @@ class DevSession:
             print_error(error, self._output)
         if self._output is Output.json:
             return
+        place = find_print([source.file, *dependency_files(source.file)]) if module.script else ""
+        if place and not source.has_print:
+            console.print(f"{place}: print has no output in a world; emit an event instead", style="dim", markup=False)
+        source.has_print = bool(place)
         if is_first and (example_action := _example_action(module)) and example_action[0] not in self._suggested_kinds:
             self._suggested_kinds.add(example_action[0])
             console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}", markup=False)
@@ -308,12 +339,16 @@ class DevSession:
             console.print(f"{source.module_id} keeps its current state; use --fresh to start over", style="dim")
         source.start = start
 
-    async def _activate(self, module: ModuleFile) -> tuple[str, int | None]:
+    async def _activate(self, module: ModuleFile, file: Path) -> tuple[str, int | None]:
         """Activate a module, and return its version and the activation height.
 
         The height is None if an identical module is already active.
         """
         built = BuiltModule(module.code, module.manifest, is_script=bool(module.script))
+        if owner := await self._origins.find_owner(self._client, built.module_id, file):
+            remedy = f"rename the file, or pass --gateway {self._gateway} to replace that module"
+            raise Unauthorized(f"the module {built.module_id} of this world came from {owner}", remedy=remedy)
+        self._origins.record(str(module.manifest["wasm_hash"]), file)
         state = await deploy_module(self._client, built, signers=self._signers, prefix=DEV_AGENT_PREFIX)
         await self._require_done(state)
         return state.version, state.since_height if state.proposal else None

@@ -22,5 +22,9 @@ def default_share_request() -> ShareRequest:
 
 async def share_world(world_dir: Path, request: ShareRequest | None = None) -> Answer:
     """Send a share request to a running world's supervisor, and return the links as a command result."""
-    links = await ControlClient(running_supervisor(world_dir)).share(request or default_share_request())
-    return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))
+    supervisor = ControlClient(running_supervisor(world_dir))
+    links = await supervisor.share(request or default_share_request())
+    if not links:
+        return Answer({"shared": links}, lambda: console.print("the world is not shared"))
+    has_secrets = (await supervisor.world()).may_have_secrets
+    return Answer({"shared": links}, lambda: print_links(links, has_secrets=has_secrets))

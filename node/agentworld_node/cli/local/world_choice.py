@@ -32,7 +32,7 @@ from agentworld_node.cli.local_worlds import (
 )
 from agentworld_node.cli.output import errors
 from agentworld_node.supervisor.access_secrets import access_entries, save_access_secrets
-from agentworld_node.supervisor.manifests import ManifestSet, parse_documents, read_manifests
+from agentworld_node.supervisor.manifests import RULES_SUFFIXES, ManifestSet, parse_documents, read_manifests
 from agentworld_node.supervisor.world_dir import WorldDir
 
 DEFAULT_NAME = "aurora"
@@ -167,7 +167,7 @@ def store_access_secrets(choice: WorldChoice) -> None:
 def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:
     """Select an existing world by its name."""
     if Path(name).is_file():
-        remedy = f"use `agentworld up -f {shlex.quote(name)}`"
+        remedy = f"use `agentworld {'dev' if Path(name).suffix in RULES_SUFFIXES else 'up -f'} {shlex.quote(name)}`"
         raise InvalidField("is a file, not a world name", field="WORLD", value=name, remedy=remedy)
     world_dir = world_dir_by_name(name, data)
     if files:
@@ -178,7 +178,7 @@ def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> Worl
             remedy="omit either the name or -f",
         )
     if local_world(world_dir) is None:
-        names = ", ".join(world.name for world in local_worlds() if world.folder.parent == default_base_dir()) or "none"
+        names = ", ".join(dict.fromkeys(world.name for world in local_worlds())) or "none"
         remedy = f"existing worlds: {names}. Run `agentworld init {name}` to create the manifests for a new world"
         raise NotFound("there is no local world with this name", field="WORLD", value=name, remedy=remedy)
     return WorldChoice(world_dir)

@@ -340,3 +340,44 @@ def test_down_warns_if_the_bucket_is_missing_blocks(tmp_path: Path, said: list[s
         log.parent.mkdir(parents=True)
         log.write_text(f"2026-12-22 22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\n")
     assert _incomplete_backup_warning(tmp_path) == (said[0] if lacks else "")
+
+
+class TestNamesAndRemedies:
+    def test_a_listed_name_selects_its_world_wherever_that_is_stored(self, base: Path, tmp_path: Path) -> None:
+        first, second = base / ".dev" / "lake-1", tmp_path / "elsewhere"
+        record_world(create_world_dir(first, "lake").folder, "/projects/first")
+        assert choose_world("lake", [], None).folder == first
+        assert json.loads(invoke("list", "-o", "json").stdout)[0]["project"] == "/projects/first"
+        record_world(create_world_dir(second, "lake").folder, "/projects/second")
+        for command in ("up", "down", "share", "reset"):
+            message = " ".join(invoke(command, "lake").stderr.split())
+            assert all(str(text) in message for text in (first, second, "/projects/first", "/projects/second"))
+        assert "existing worlds: lake." in invoke("up", "pond").stderr
+        create_world_dir(base / "lake", "lake")
+        assert choose_world("lake", [], None).folder == base / "lake"
+
+    @pytest.mark.parametrize(
+        ("command", "remedy"),
+        [
+            ("up lake.py", "agentworld dev lake.py"),
+            ("up -f lake.py", "agentworld dev lake.py"),
+            ("apply -f lake.py", "agentworld dev lake.py"),
+            ("dev world.yaml", "agentworld up -f world.yaml"),
+            ("help", "agentworld --help"),
+            ("run lake.py", "agentworld dev FILE"),
+            ("start", "agentworld up"),
+            ("stop", "agentworld down"),
+            ("logs", "nodes/*/log"),
+        ],
+    )
+    def test_a_wrong_guess_is_pointed_to_the_right_command(self, base: Path, command: str, remedy: str) -> None:
+        Path("lake.py").write_text("def rule(state):\n    return {'a': 1}\n")
+        invoke("init")
+        result = invoke(*command.split())
+        assert (bool(result.exit_code), remedy in " ".join(result.stderr.split())) == (True, True), result.stderr
+
+    def test_dev_names_the_variable_that_moves_an_unusable_data_directory(self, base: Path) -> None:
+        Path("lake.py").write_text("")
+        base.parent.write_text("a file in place of a directory")
+        message = invoke("dev", "lake.py").stderr
+        assert ("XDG_DATA_HOME" in message, "--data" in message) == (True, False), message

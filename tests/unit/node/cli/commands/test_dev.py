@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -17,16 +18,16 @@ from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, manifest_for
 from agentworld_client.submit import Agent
-from agentworld_core.errors import NotAvailable
+from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
-from agentworld_node.cli.commands.dev import dev_world_dir, running_gateway
-from agentworld_node.cli.dev import session
+from agentworld_node.cli.dev import origins, session, target
 from agentworld_node.cli.dev.session import DevSession, WatchedFile
+from agentworld_node.cli.dev.target import Target, dev_world_dir
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.local_worlds import LocalWorld
+from agentworld_node.cli.local_worlds import LocalWorld, record_world
 from agentworld_node.node import Node
 from tests.unit.node.cli.commands.test_proposal import COUNTER, MANIFEST, done, here, node
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material
@@ -70,21 +71,70 @@ async def test_a_migration_is_announced_before_the_world_starts(
     assert notice == text_snapshot
 
 
-def test_dev_uses_the_world_of_its_script_or_the_one_at_the_default_gateway(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+DEFAULT = "http://127.0.0.1:8080"
+
+
+@pytest.fixture
+def worlds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[LocalWorld]:
+    """Return the list of this machine's worlds, which the test fills."""
+    listed: list[LocalWorld] = []
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    monkeypatch.setattr(target, "local_worlds", lambda: listed)
+    monkeypatch.setattr(target, "local_world", lambda folder: next((w for w in listed if w.folder == folder), None))
+    monkeypatch.setattr(target, "is_free", lambda _port: True)
+    return listed
+
+
+async def choose(file: Path, gateway: str | None = None, *, port: int | None = None, fresh: bool = False) -> Target:
+    return await target.choose_target([file], gateway, port=port, fresh=fresh)
+
+
+async def test_dev_prefers_its_own_world_and_stays_out_of_that_of_another_project(tmp_path: Path, worlds) -> None:
+    file, other = tmp_path / "Fischmärkte.py", tmp_path / "a" / "Fischmärkte.py"
+    assert dev_world_dir(file).name.startswith("fischmarkte-")
+    worlds.append(LocalWorld("fischmarkte", dev_world_dir(other), True, DEFAULT))
+    dev_world_dir(other).mkdir(parents=True)
+    record_world(dev_world_dir(other), str(other.parent))
+    chosen = await choose(file)
+    assert (chosen.gateway, str(other.parent) in chosen.notice) == (None, True)
+    assert await choose(file, DEFAULT) == Target(gateway=DEFAULT, is_named=True)
+    assert "no longer exists" in (await choose(file, port=9000)).notice
+    worlds.append(LocalWorld("fischmarkte", dev_world_dir(file), True, "http://127.0.0.1:8082"))
+    assert await choose(file) == Target(gateway="http://127.0.0.1:8082")
+    for options in ({"fresh": True}, {"port": 9000}):
+        with pytest.raises(InvalidField, match="the development world is running"):
+            await choose(file, **options)
+
+
+async def test_dev_starts_and_resets_its_stopped_world_although_the_gateway_names_it(tmp_path: Path, worlds) -> None:
+    file = tmp_path / "lake.py"
+    worlds.append(LocalWorld("lake", dev_world_dir(file), False, "http://127.0.0.1:8082"))
+    assert await choose(file, "http://localhost:8082/", fresh=True) == Target(port=8082, is_named=True)
+    with pytest.raises(InvalidField, match="resets only the development world"):
+        await choose(file, DEFAULT, fresh=True)
+
+
+async def test_dev_replaces_and_prunes_only_its_own_modules_in_a_world_that_was_not_named(
+    tmp_path: Path, worlds, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, other = dev_world_dir(tmp_path / "Fischmärkte.py"), dev_world_dir(tmp_path / "a" / "Fischmärkte.py")
-    assert (own.name.startswith("fischmarkte-"), own != other) == (True, True)
-    worlds = [
-        LocalWorld("aurora", tmp_path / "aurora", True, "http://127.0.0.1:8080"),
-        LocalWorld("borealis", tmp_path / "borealis", True, "http://127.0.0.1:8081"),
-        LocalWorld("fischmarkte", own, True, "http://127.0.0.1:8082"),
-    ]
-    for count, gateway in ((3, "http://127.0.0.1:8082"), (2, "http://127.0.0.1:8080"), (0, None)):
-        monkeypatch.setattr(dev, "local_worlds", lambda count=count: worlds[:count])
-        assert running_gateway(own) == gateway
-    monkeypatch.setattr(dev, "local_worlds", lambda: worlds[1:2])
-    assert running_gateway(own) is None, "a world of another port is left alone"
+    lake, pond, dice = (tmp_path / f"{name}.py" for name in ("lake", "pond", "dice"))
+    elsewhere = tmp_path / "b" / "lake.py"
+    client = AsyncMock()
+    client.__aenter__.return_value = client
+    client.directory.return_value = SimpleNamespace(governance_threshold=1)
+    client.description.return_value = {"modules": {"lake": {"wasm_hash": "1"}, "pond": {"wasm_hash": "2"}}}
+    managed = SimpleNamespace(modules=[SimpleNamespace(name="dev-dice", module_id="dice")])
+    monkeypatch.setattr(target, "GatewayClient", lambda _gateway: client)
+    monkeypatch.setattr(origins, "world_state_for_gateway", AsyncMock(return_value=managed))
+    worlds.append(LocalWorld("aurora", tmp_path, True, DEFAULT))
+    recorded = origins.Origins(tmp_path, DEFAULT)
+    recorded.record("1", lake)
+    for file in (lake, tmp_path / "b" / "new.py"):
+        assert await choose(file) == Target(gateway=DEFAULT)
+    for file, owner in ((elsewhere, str(lake)), (pond, "a manifest"), (dice, "the WorldModule dev-dice")):
+        chosen = await choose(file)
+        assert (chosen.gateway, owner in chosen.notice) == (None, True)
+    assert [await recorded.may_remove(client, "lake", [file]) for file in (pond, elsewhere)] == [True, False]
 
 
 def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
@@ -133,7 +183,9 @@ def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
 
 
 def test_actions_are_throttled_per_kind() -> None:
-    workshop = DevSession(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
+    workshop = DevSession(
+        GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table, origins=AsyncMock()
+    )
 
     def is_shown(kind: str) -> bool:
         taken = {"actor_id": "eve", "kind": kind, "payload": {}}
@@ -155,7 +207,9 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
     reads[failing].side_effect = [GatewayUnreachable("simulated outage"), reads[failing].return_value]
     for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
         monkeypatch.setattr(session, name, read)
-    workshop = DevSession(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+    workshop = DevSession(
+        AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table, origins=AsyncMock()
+    )
     monkeypatch.setattr(workshop, "_activate", AsyncMock(return_value=("1.0.0", None)))
     sources = [WatchedFile(script, None)]
     for _ in range(4):

@@ -120,3 +120,25 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
     assert active_versions() == {"lake": "1.0.1", "pond": "1.0.0"}
     assert {"deactivated": leftover} in run_dev(pond, prune=True)
     assert active_versions() == {"pond": "1.0.0"}
+
+
+@pytest.mark.slow
+def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str, ...], tmp_path: Path, capsys) -> None:
+    lake = tmp_path / "lake.py"
+    rules = (
+        'start({"stock": 9})\n@on("lake.fish")\ndef fish(state, action):\n    print("hi")\n    state["stock"] -= 1\n'
+    )
+    lake.write_text(f"from agentworld import on, start\n{rules}")
+
+    async def deploy() -> None:
+        async with open_session(f"http://{here}", Output.table) as workshop:
+            source = WatchedFile(lake, None)
+            while not source.was_tried:
+                await workshop.reload_saved_files([source], prune=False)
+
+    asyncio.run(deploy())
+    assert "lake.py, line 5: print has no output" in capsys.readouterr().out
+    assert json.loads(invoke("inspect", "state", "lake", "-o", "json").stdout)["state"] == {"stock": 9}
+    assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
+    assert "stock 8" in " ".join(invoke("inspect", "state", "lake").stdout.split())
+    assert "the modules are: lake" in invoke("inspect", "state", "pond").stderr

@@ -1,0 +1,34 @@
+"""Print the share links of a world once ``dev`` knows whether its rules have secrets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile
+from agentworld_node.cli.local_worlds import world_state_for_gateway
+from agentworld_node.cli.output import console
+from agentworld_node.cli.world_view import print_links
+
+_NEW_SECRETS = (
+    "the rules now have secrets, which the earlier link to play shows; to revoke it and get new links, run"
+    " `agentworld share --renew`"
+)
+
+
+async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, should_print: bool) -> None:
+    """Print the links after the first builds, and warn if a save adds secrets to a shared world, until cancelled."""
+    had_secrets = None
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        has_secrets = any(source.may_have_secrets for source in sources)
+        if has_secrets == had_secrets or not all(source.was_tried for source in sources):
+            continue
+        state = await world_state_for_gateway(gateway)
+        if state is None:
+            continue
+        if had_secrets is None and should_print:
+            print_links(state.shared, has_secrets=has_secrets or state.may_have_secrets)
+        elif state.shared and has_secrets and had_secrets is False:
+            console.print(_NEW_SECRETS, style="yellow", markup=False)
+        had_secrets = has_secrets
