@@ -7,6 +7,7 @@ replay needs nothing but the ledger.
 from __future__ import annotations
 
 import ast
+import json
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -28,7 +29,7 @@ _TYPE_NAMES = {
     **{kind: type_name for kind, type_name, *_ in TYPES.values()},
 }
 _SCALARS: dict[str, type] = {kind.__name__: kind for kind in (bool, int, float, str, bytes)} | {"None": type(None)}
-_JSON_WORDS = {"true": "True", "false": "False", "null": "None"}
+_JSON_WORDS = {"true": True, "false": False, "null": None}
 
 
 class Typed(str):
@@ -188,11 +189,23 @@ def _find_readings(text: str, default: object, *, is_optional: bool) -> list[obj
         return [None]
     literals: list[object] = []
     with suppress(SyntaxError, ValueError, TypeError, RecursionError, MemoryError, InvalidField):
-        literals.append(_to_literal(ast.literal_eval(_JSON_WORDS.get(text, text)), ""))
+        literals.append(_to_literal(_parse_literal(text), ""))
     readings = [text, *literals] if type(default) is str else [*literals, text]
     with suppress(ValueError):
         readings.append(int(text))  # leading zeros, as in 020, are a syntax error in Python
     return readings
+
+
+def _parse_literal(text: str) -> object:
+    """Parse JSON, or a Python literal that may also use the words of JSON. The two differ in some escapes."""
+    with suppress(json.JSONDecodeError):
+        return json.loads(text)
+    return ast.literal_eval(_JsonWords().visit(ast.parse(text.lstrip(), mode="eval")))
+
+
+class _JsonWords(ast.NodeTransformer):
+    def visit_Name(self, node: ast.Name) -> ast.expr:
+        return ast.Constant(_JSON_WORDS[node.id]) if node.id in _JSON_WORDS else node
 
 
 def _to_literal(value: Any, field: str) -> Any:

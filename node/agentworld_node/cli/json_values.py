@@ -6,6 +6,7 @@ and ``{"$cbor": VALUE}`` stands for the CBOR encoding of VALUE.
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from agentworld_core.codec import Value, decode_value, encode_value
@@ -14,6 +15,10 @@ from agentworld_core.text_input import parse_json
 
 HEX = "$hex"
 CBOR = "$cbor"
+_PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
+_TOKEN = re.compile(r""""(?:\\.|[^"\\])*"|'(?P<text>(?:\\.|[^'\\])*)'|\w+""", re.DOTALL)
+_ESCAPE_OR_QUOTE = re.compile(r'\\.|"', re.DOTALL)
+_REQUOTED = {"\\'": "'", '"': '\\"'}
 
 
 def parse(text: str | bytes, *, field: str) -> Value:
@@ -25,6 +30,17 @@ def parse(text: str | bytes, *, field: str) -> Value:
     except (ValueError, RecursionError, MalformedEncoding) as error:
         raise InvalidField(f"is not valid JSON, or contains an unsupported value: {error}", field=field) from None
     return value
+
+
+def respell_as_json(text: str) -> str:
+    """Replace Python's ``True``, ``False``, ``None`` and single quotes with their JSON spellings, outside strings."""
+
+    def respell(token: re.Match[str]) -> str:
+        if token["text"] is None:
+            return _PYTHON_WORDS.get(token[0], token[0])
+        return '"' + _ESCAPE_OR_QUOTE.sub(lambda part: _REQUOTED.get(part[0], part[0]), token["text"]) + '"'
+
+    return _TOKEN.sub(respell, text)
 
 
 def render(value: Value) -> Any:

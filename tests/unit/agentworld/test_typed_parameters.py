@@ -45,6 +45,11 @@ def set_value(declaration, text):
         (": Optional[float] = None", "02", 2),
         (": int | str = 1", "all", "all"),
         (": Union[int, str] = 1", "2", 2),
+        (" = {}", '{"north": true, "true": [null, {"a": false}]}', {"north": True, "true": [None, {"a": False}]}),
+        (" = {}", "{'north': True, 1: (false, None)}", {"north": True, 1: (False, None)}),
+        (": list[bool] = []", " [true, False]", [True, False]),
+        (" = []", r'["a\/b", "\ud83d\ude00"]', ["a/b", "\N{GRINNING FACE}"]),
+        (" = 'a'", "[true]", "[true]"),
     ],
 )
 def test_value_is_parsed_according_to_the_parameter_type(declaration, text, value):

@@ -34,12 +34,13 @@ from agentworld_core.world.state import MAX_NONCE
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.completion import complete
 from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.json_values import respell_as_json
 from agentworld_node.cli.node_status import describe_clocks
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
-_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)
+_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null|True|False|None', re.DOTALL)
 
 
 @command(app)
@@ -197,7 +198,7 @@ class _RawValue(str):
     def read(self, name: str, schema: Mapping[str, Any]) -> Any:
         """Convert the text to the type that ``schema`` declares for the field ``name``.
 
-        A text field keeps the text. For other fields, text that looks like JSON is parsed as JSON.
+        A text field keeps the text. For other fields, text that looks like JSON is parsed, also in Python's spelling.
         """
         types = schema.get("type")
         is_text = (
@@ -207,7 +208,7 @@ class _RawValue(str):
             return int(self)  # JSON would reject leading zeros and a plus sign.
         if is_text or not _JSON.fullmatch(self):
             return str(self)
-        return _parse_payload(self, name)
+        return _parse_payload(respell_as_json(self), name)
 
 
 async def _convert_and_validate(

@@ -52,6 +52,15 @@ def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     assert said == ["south", "12", True, ["a=b"], -3, {}, "007"]
     assert done("submit", *ada, "harbour.sail", "to=south", "depth=-020")["results"]["harbour"][4] == -20
     assert done("submit", *ada, "harbour.look", '{"a": "="}', "b=2")["results"]["harbour"] == {"a": "=", "b": 2}
+    fields = (
+        "to=south",
+        "name=True",
+        "slow=False",
+        "depth=None",
+        r"""more={'a"': [True, 'it\'s None', "it's", null]}""",
+    )
+    said = done("submit", *ada, "harbour.sail", *fields)["results"]["harbour"]
+    assert said == ["south", "True", False, [], None, {}, {'a"': [True, "it's None", "it's", None]}]
     height = harbour.ledger.chain.height
     for words, says in (
         (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50"),
