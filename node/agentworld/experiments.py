@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import itertools
 import multiprocessing
-from collections.abc import Callable, Iterable, Mapping
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from concurrent.futures import Executor, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any
@@ -43,7 +45,8 @@ def batch_run(
         rows = batch_run(season, {"fish": [10, 20, 40]}, iterations=5, number_processes=4)
 
     - ``parameters``: a list, tuple, set or range is swept, and any other value is passed to every run. To sweep
-      a NumPy array, pass ``array.tolist()``.
+      a NumPy array, pass ``array.tolist()``. Each run gets its own copy of a value. ValueError is raised for an empty
+      list, for an iterator such as a generator, and for a value that cannot be copied.
     - ``iterations``: each combination runs with the seeds 0 to ``iterations - 1``. A parameter named ``seed`` replaces
       these seeds, so each iteration then repeats the same run.
     - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
@@ -60,12 +63,12 @@ def batch_run(
     """
     if executor is not None and number_processes != 1:
         raise ValueError("number_processes cannot be combined with an executor, which has its own number of workers")
+    if iterations < 1:
+        raise ValueError(f"iterations is {iterations}, so nothing would run; pass 1 or more")
     if "seed" in parameters and iterations > 1:
         message = f"the parameter seed is set, so all {iterations} iterations use the same seed; remove one of the two"
         warn(UserWarning(message), {})
-    choices = [
-        list(value) if isinstance(value, list | tuple | set | range) else [value] for value in parameters.values()
-    ]
+    choices = [_list_choices(name, value) for name, value in parameters.items()]
     runs = [
         {"seed": seed, **dict(zip(parameters, chosen, strict=True))}
         for chosen in itertools.product(*choices)
@@ -83,12 +86,33 @@ def batch_run(
             raise BrokenProcessPool(_BROKEN_POOL_MESSAGE) from error
 
 
+def _list_choices(name: str, value: Any) -> list[Any]:
+    """Return the values that a parameter takes in the sweep. Raises ValueError if it has none, or is ambiguous."""
+    if isinstance(value, Iterator | MappingView):
+        message = f"the parameter {name} is of type {type(value).__name__}; to sweep its items, wrap it in list(...)"
+        raise ValueError(message)  # noqa: TRY004 - like the other unusable values
+    choices = list(value) if isinstance(value, list | tuple | set | range) else [value]
+    if not choices:
+        raise ValueError(f"the parameter {name} has no values to sweep; to pass an empty list to each run, write [[]]")
+    if isinstance(value, set):  # its own order differs between processes
+        try:
+            choices = sorted(sorted(choices, key=repr))
+        except TypeError:
+            choices.sort(key=repr)
+    try:
+        copy.deepcopy(choices)
+    except (TypeError, RuntimeError, copy.Error) as error:
+        remedy = "to share it between the runs, bind it to the model with functools.partial"
+        raise ValueError(f"the parameter {name} cannot be copied for each run ({error}); {remedy}") from error
+    return choices
+
+
 def _run_on_executor(
     executor: Executor, model: Model, runs: list[dict[str, Any]], *, progress: bool
 ) -> list[dict[str, Any]]:
     """Submit all runs to an executor and return their rows. Pending runs are canceled if one fails."""
     # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
-    futures = [executor.submit(functools.partial(_run, model, run)) for run in runs]
+    futures = [executor.submit(functools.partial(_run_task, uuid.uuid4().hex, model, run)) for run in runs]
     try:
         return _combine(runs, (future.result() for future in futures), progress=progress)
     finally:
@@ -96,11 +120,20 @@ def _run_on_executor(
             future.cancel()
 
 
+def _run_task(_token: str, model: Model, run: dict[str, Any]) -> _Result:
+    """Run the model on an executor.
+
+    The token makes each task unique. Dask reuses the result of an earlier task with equal arguments, although the rule
+    files may have changed since.
+    """
+    return _run(model, run)
+
+
 def _run(model: Model, run: dict[str, Any]) -> _Result:
     """Run the model once, and return its rows and warnings. A warning printed in a worker could go unnoticed."""
     with collect_warnings() as warnings:
         try:
-            result = model(**run)
+            result = model(**copy.deepcopy(run))
             return [{**row} for row in ([result] if isinstance(result, Mapping) else result)], warnings
         except Exception as error:
             error.add_note(f"in the run with {run}")

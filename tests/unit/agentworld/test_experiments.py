@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import multiprocessing
+import pickle
 import subprocess
 import sys
+import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from agentworld.experiments import batch_run
@@ -108,3 +111,66 @@ batch_run(model, {}, number_processes=2)
     message = ended.stderr.rpartition("BrokenProcessPool: ")[2]
     assert 'if __name__ == "__main__":' in message
     assert message.splitlines()[:4] == text_snapshot
+
+
+def echo(seed, value):
+    return {"seen": value}
+
+
+@pytest.mark.parametrize(
+    ("value", "remedy"),
+    [
+        *[(empty, r"write \[\[\]\]") for empty in ([], (), set(), range(0))],
+        *[(iterator, r"list\(") for iterator in ((n for n in range(2)), iter([1]), map(str, [1]), {"a": 1}.keys())],
+        ([1, threading.Lock()], "functools.partial"),
+    ],
+)
+def test_a_parameter_that_cannot_be_swept_or_given_to_each_run_is_an_error(value, remedy):
+    with pytest.raises(ValueError, match=f"the parameter value .*{remedy}"):
+        batch_run(echo, {"value": value})
+
+
+def test_a_sweep_without_iterations_is_an_error():
+    with pytest.raises(ValueError, match="iterations"):
+        batch_run(echo, {"value": 1}, iterations=0)
+
+
+def test_a_tuple_is_swept_and_a_set_is_swept_in_sorted_order():
+    assert [row["seen"] for row in batch_run(echo, {"value": (2, 1)})] == [2, 1]
+    assert [row["seen"] for row in batch_run(echo, {"value": set("qwertz")})] == sorted("qwertz")
+    assert [row["seen"] for row in batch_run(echo, {"value": {None, "a", 1}})] == ["a", 1, None]
+
+
+@pytest.mark.parametrize("has_executor", [False, True])
+def test_no_run_sees_the_changes_of_another_run_to_a_parameter(has_executor):
+    def spend(seed, purse, prices, basket):
+        purse["gold"] -= 1
+        prices *= 2
+        basket.append("tea")
+        return {"seen": (purse["gold"], prices.tolist(), len(basket))}
+
+    parameters = {"purse": {"gold": 9}, "prices": np.array([1, 2]), "basket": [[]]}
+    with ThreadPoolExecutor(1) as threads:
+        rows = batch_run(spend, parameters, iterations=2, executor=threads if has_executor else None)
+    assert [(row["seen"], row["purse"]) for row in rows] == [((8, [2, 4], 1), {"gold": 9})] * 2
+
+
+def test_every_run_is_executed_by_an_executor_that_caches_equal_tasks(tmp_path):
+    class Caching(ThreadPoolExecutor):
+        """Like Dask, this executor identifies a task by its function and its arguments."""
+
+        def submit(self, task):
+            key = pickle.dumps(task)
+            if key not in futures:
+                futures[key] = super().submit(task)
+            return futures[key]
+
+    futures, file = {}, tmp_path / "rules.txt"
+    with Caching(1) as executor:
+        for text in ("wrong", "corrected"):
+            file.write_text(text)
+            assert batch_run(read_rules, {"file": file}, executor=executor)[0]["rules"] == text
+
+
+def read_rules(seed, file):
+    return {"rules": file.read_text()}
