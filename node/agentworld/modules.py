@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import atexit
 import functools
-from collections.abc import Callable, Iterable
+import tempfile
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import nullcontext
 from pathlib import Path
+from typing import NamedTuple
 
+from agentworld.native import read_local_imports
 from agentworld.values import alone
 from agentworld_client._moved import keep_old_names
 from agentworld_client.compiled_modules import is_script, read_compiled
@@ -16,6 +20,28 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
+
+
+class ScriptSource(NamedTuple):
+    """All code of a script. ``imports`` has the source of each local file that it imports, by module name."""
+
+    path: Path
+    source: bytes
+    imports: Mapping[str, bytes]
+
+
+LoadedModule = ScriptSource | GenesisModule
+
+
+def load_modules(modules: Path | str | Iterable[Path | str | LoadedModule]) -> list[LoadedModule]:
+    """Read scripts with their imports, and .wasm files, into memory. Later edits of the files then have no effect."""
+    items = [modules] if isinstance(modules, str | Path) else modules
+    return [item if isinstance(item, LoadedModule) else _load_file(Path(item).resolve()) for item in items]
+
+
+def _load_file(path: Path) -> LoadedModule:
+    source = read_scripts([path]).get(path)
+    return read_module(path) if source is None else ScriptSource(path, source, read_local_imports(path, source))
 
 
 def read_scripts(paths: Iterable[Path]) -> dict[Path, bytes]:
@@ -31,9 +57,8 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
     invalid.
     """
     if is_script(path):
-        sibling_mtimes = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
-        with alone:
-            return _build_cached(path, source or read_file(path, field="modules"), sibling_mtimes, native=native)
+        source = source or read_file(path, field="modules")
+        return build_module(ScriptSource(path, source, read_local_imports(path, source)), native=native)
     try:
         code, manifest = read_compiled(path, field="modules")
     except InvalidModule as error:  # embedding a description has found the code to be malformed
@@ -43,18 +68,23 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
     return module
 
 
-@functools.lru_cache(maxsize=16)
-def _build_cached(
-    path: Path, source: bytes, _sibling_mtimes: tuple[tuple[str, int], ...], *, native: bool
-) -> GenesisModule:
-    """Build a script into a module, and cache the result.
+def build_module(module: LoadedModule, *, native: bool) -> GenesisModule:
+    """Build a script without reading its files. A compiled module is returned unchanged."""
+    if not isinstance(module, ScriptSource):
+        return module
+    with alone:
+        return _build_cached(module.path, module.source, tuple(sorted(module.imports.items())), native=native)
 
-    ``_sibling_mtimes`` only extends the cache key, so that a change to an imported file causes a rebuild.
-    """
+
+@functools.lru_cache(maxsize=16)
+def _build_cached(path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool) -> GenesisModule:
     engine()  # raises a helpful error if wasmtime is missing
     from agentworld_sandbox.scripts import build_script
 
-    code, manifest = build_script(path.name, source, beside=path.parent, native=native)
+    with tempfile.TemporaryDirectory() if imports else nullcontext("") as directory:
+        for name, content in imports:
+            Path(directory, f"{name}.py").write_bytes(content)
+        code, manifest = build_script(path.name, source, beside=Path(directory) if imports else None, native=native)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
         message = f"builds to a module of {len(code)} bytes, but the limit for a genesis is {MAX_GENESIS_MODULE_BYTES}"
         raise InvalidField(message, field=path.name, remedy="create large data in a rule instead of in start()")

@@ -9,6 +9,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from agentworld.missing_names import reject_name
+
 NEWER_API_NAMES = ("choice", "sample", "sha256", "shuffle", "view")
 """The names that the rule API gained after its first releases."""
 
@@ -27,5 +29,9 @@ class _PublicNames(list[str]):
 
 
 def protect_own_names(api: dict[str, Any]) -> None:
-    """Replace ``__all__`` in the globals of the rule API."""
+    """Replace ``__all__`` in the globals of the rule API, and add its ``__getattr__``.
+
+    Code in the rule API itself would become part of every module.
+    """
+    api["__getattr__"] = reject_name
     api["__all__"] = _PublicNames(api["__all__"])

@@ -224,6 +224,6 @@ def _build_error(run: MemoryChain, height: int, difference: str, failures: Seque
     else:
         remedy = (
             "check that the rules keep no data between calls outside the state and rows, and that they depend neither "
-            "on the order of a set, nor on the ids of events, nor on how a step is split into blocks"
+            "on the text of an exception, nor on the ids of events, nor on how a step is split into blocks"
         )
     return RunDiffers(message, height=height, remedy=remedy)

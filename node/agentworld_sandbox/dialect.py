@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import builtins
 import difflib
+import functools
 import io
 import re
 import sys
@@ -18,6 +19,7 @@ import unicodedata
 from collections import deque
 from collections.abc import Callable, Iterator
 
+from agentworld_client.rule_names import parse_module, suggest_name
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 from agentworld_sandbox.script_calls import certain_spellings
@@ -242,6 +244,7 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
     for rule, _ in rules_for_actions(tree):
         signatures.payload(rule)
     _check_views(name, tree)
+    _check_api_names(name, tree)
     _check_names(name, tree)
     _check_bases(name, tree)
     if not native:
@@ -386,6 +389,35 @@ def _has_table_argument(call: ast.expr) -> bool:
     )
 
 
+def _check_api_names(name: str, tree: ast.Module) -> None:
+    """Raise InvalidField for a name that ``agentworld`` does not have, unless a ``try`` may be testing for it."""
+    nodes = list(ast.walk(tree))
+    guarded = {part for node in nodes if isinstance(node, ast.Try) for line in node.body for part in ast.walk(line)}
+    imports = [alias for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+    spellings = {alias.asname or alias.name for alias in imports if alias.name == "agentworld"}
+    spellings -= {node.arg for node in nodes if isinstance(node, ast.arg)}
+    spellings -= {node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)}
+    used: list[tuple[str, ast.alias | ast.Attribute]] = []
+    for node in nodes:
+        if isinstance(node, ast.ImportFrom) and node.module == "agentworld":
+            used += [(alias.name, alias) for alias in node.names if alias.name != "*"]
+        elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name) and node.value.id in spellings:
+            used.append((node.attr, node))
+    for member, node in used:
+        if node not in guarded and not member.startswith("_") and member not in _find_api_names():
+            raise script_error(name, node.lineno, f"agentworld has no {member}", suggest_name(member))
+
+
+@functools.cache
+def _find_api_names() -> frozenset[str]:
+    """Return the global names of the rule API, including those that it does not list as public."""
+    statements = list(parse_module("agentworld").body)
+    for statement in statements:
+        if isinstance(statement, ast.Try):
+            statements += statement.body
+    return frozenset(name for statement in statements for name in _defined_names(statement))
+
+
 def _check_names(name: str, tree: ast.Module) -> None:
     """Raise InvalidField for the first name that the script uses but never defines, which would fail at run time.
 
@@ -488,17 +520,34 @@ class _Edits:
         return b"".join([*parts, self._text[last:]])
 
 
-def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
-    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``."""
+def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set, *, is_sorted: bool) -> None:
+    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``.
+
+    ``is_sorted`` says that the order of the result does not matter.
+    """
     stars = [element for element in node.elts if isinstance(element, ast.Starred)]
     if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
         return
-    # The outer parentheses separate the name from a keyword. Otherwise ``return[*a]`` would become ``return_spread``.
-    edits.insert(edits.start(node), b"(_spread((")
-    edits.insert_closing(edits.end(node), b")))")
+    start, end = edits.start(node), edits.end(node)
+    if isinstance(node, ast.Set) and not is_sorted:
+        # The items pass through a list, because a set would order each _Star by its memory address.
+        edits.insert(start, b"{_item for _item in _spread([", replaces=1)
+        edits.insert(end - 1, b"])")
+    else:
+        # The outer parentheses separate the name from a keyword, so that ``return[*a]`` is not ``return_spread``.
+        edits.insert(start, b"(_spread((")
+        edits.insert_closing(end, b")))")
     for star in stars:
         edits.insert(edits.start(star), b"_Star(", replaces=1)
         edits.insert_closing(edits.end(star), b")")
+
+
+def _find_sorted_arguments(tree: ast.Module) -> Iterator[ast.expr]:
+    """Yield the argument of each call of ``sorted`` that has no key."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Call(func=ast.Name(id="sorted"), args=[items], keywords=[] | [ast.keyword(arg="reverse")]):
+                yield items
 
 
 def _rewrite_import(edits: _Edits, node: ast.ImportFrom) -> None:
@@ -589,6 +638,7 @@ def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
     """
     edits = _Edits(text)
     _add_payload_schemas(edits, tree)
+    sorted_arguments = set(_find_sorted_arguments(tree))
     for node, class_name in _walk_with_owner(tree, owner):
         if class_name and (offset := _private_name_offset(edits, node)) is not None:
             edits.insert(offset, f"_{class_name}".encode())
@@ -599,7 +649,7 @@ def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
             line_breaks = "\n" * text.count(b"\n", start, end)
             edits.insert(start, f"({new}{line_breaks})".encode(), replaces=end - start)
         elif isinstance(node, ast.List | ast.Tuple | ast.Set):
-            _rewrite_starred(edits, node)
+            _rewrite_starred(edits, node, is_sorted=node in sorted_arguments)
         elif isinstance(node, ast.ImportFrom):
             _rewrite_import(edits, node)
         elif isinstance(node, ast.Dict) and None in node.keys:

@@ -11,15 +11,14 @@ import bdb
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
-from agentworld import Refused, Rows, Script
+from agentworld import Rows, Script
 from agentworld.fast.encoding import NESTING, read, write
-from agentworld.native import NativeScript, read_local_imports, running
+from agentworld.modules import ScriptSource
+from agentworld.native import RULE_ERRORS, WorldScript, running
 from agentworld.values import Reading, alone, calls, kept
 from agentworld_core.codec import decode_value, encode_value
-from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
@@ -102,18 +101,19 @@ class _FastRows(Rows):
 _FastRows.__name__ = Rows.__name__  # error messages name the class
 
 
-class ResidentScript(NativeScript):
+class ResidentScript(WorldScript):
     """A script that is executed once, and then called many times.
 
     ``is_resident`` is false if a function imports a local file. That import works only while the script is being
     executed, so such a script is executed for each call, as in a native run.
     """
 
-    def __init__(self, path: Path, source: bytes, module_id: str):
+    def __init__(self, code: ScriptSource, module_id: str):
+        self._code = code
         self.module_id = module_id
         self.is_resident = False
         self._namespaces: dict[str, dict[str, Any]] = {}
-        super().__init__(path, source)
+        super().__init__(*code)
         self.is_resident = not self._imports_in_functions()
         self.script.module_id = module_id
         for namespace in self._namespaces.values():
@@ -137,9 +137,8 @@ class ResidentScript(NativeScript):
             yield script
 
     def _imports_in_functions(self) -> bool:
-        files = [self.path.with_name(f"{name}.py") for name in self._local_modules - {self.path.stem}]
         imported = set[str]()
-        for source in (self._source, *(file.read_bytes() for file in files)):
+        for source in (self._source, *self._imports.values()):
             with alone:
                 functions = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)]
             for node in (node for function in functions for node in ast.walk(function)):
@@ -160,7 +159,7 @@ class ResidentScript(NativeScript):
 
     def changed_globals(self) -> list[str]:
         """Return the global variables whose values differ from those in a newly executed script, as ``file: name``."""
-        fresh = ResidentScript(self.path, self._source, self.module_id)._namespaces  # noqa: SLF001
+        fresh = ResidentScript(self._code, self.module_id)._namespaces  # noqa: SLF001
         return [
             f"{module}.py: {name}"
             for module, namespace in sorted(self._namespaces.items())
@@ -191,23 +190,13 @@ def encode_output(output: dict[str, Any], old_state: bytes) -> bytes:
 class FastSandbox:
     """A sandbox that runs scripts in this interpreter, and all other modules in ``engine``.
 
-    ``sources`` has the module id, the path, the source and the local imports of each script, by the hash of its module.
-    Raises InvalidField if one of these imports has been edited since.
+    ``sources`` has the module id and the code of each script, by the hash of its module.
     """
 
-    def __init__(self, engine: Sandbox, sources: Mapping[str, tuple[str, Path, bytes, Mapping[str, bytes]]]):
+    def __init__(self, engine: Sandbox, sources: Mapping[str, tuple[str, ScriptSource]]):
         self._engine = engine
         self._sources = sources
-        self.scripts: dict[str, ResidentScript] = {}
-        for artifact, (module_id, path, source, imports) in sources.items():
-            # Python imports from the disk, so a fork or a copy would silently run other rules than its module has.
-            current = read_local_imports(path, source)
-            if edited := [name for name in imports if current.get(name) != imports[name]]:
-                raise InvalidField(
-                    f"{edited[0]}.py has changed since {path.name} was built, and a fast world would run the new code",
-                    remedy=f"to use the new code, pass {path.name} to fork(); otherwise undo the edit",
-                )
-            self.scripts[artifact] = ResidentScript(path, source, module_id)
+        self.scripts = {artifact: ResidentScript(code, module_id) for artifact, (module_id, code) in sources.items()}
         self.prepared: bytes | CallFailed | None = None
         """The outcome of the next call, if the rule has already run. Running it twice would repeat its ``print``."""
 
@@ -241,7 +230,7 @@ class FastSandbox:
             calls.append(Reading(call.world))
             try:
                 return script.run(given, given["state"])
-            except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it
+            except RULE_ERRORS as error:
                 return failure_of(script, error)
             finally:
                 calls.pop()

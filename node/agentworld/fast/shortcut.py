@@ -20,6 +20,7 @@ from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, read, write
 from agentworld.fast.journal import Changes, FastBlock, Outcome, Rows
 from agentworld.fast.scripts import FastSandbox, ResidentScript, encode_output, failure_of
+from agentworld.native import RULE_ERRORS
 from agentworld.values import Reading, alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
@@ -174,7 +175,7 @@ class Shortcut:
             state = {} if old_state is _EMPTY_STATE else read(old_state)[0]
             try:
                 result = rule(state, trigger)
-            except (Exception, Refused, SystemExit) as error:  # noqa: BLE001 - the kernel reports it
+            except RULE_ERRORS as error:
                 if not self._note_refusal(route, kind, error):
                     break
                 result = None
@@ -229,7 +230,7 @@ class Shortcut:
             refusals.append(str(error))
         elif isinstance(error, _MissingField):
             refusals.append(f"{kind} needs {error.args[0]}")
-        elif not refusals or isinstance(error, SystemExit):
+        elif not refusals or not isinstance(error, Exception):
             self._sandbox.prepared = failure_of(route.resident, error)
             return False
         return True

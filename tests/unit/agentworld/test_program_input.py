@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pickle
+
 import numpy as np
 import pytest
 
+import agentworld
 from agentworld.world import World
 from agentworld_core.errors import InvalidField, MalformedEncoding, NotFound
 
@@ -73,13 +76,53 @@ def test_an_agent_is_named_by_its_id_or_its_handle(world):
 
 
 @pytest.mark.slow
-def test_a_fast_fork_never_runs_an_imported_file_that_was_edited_after_the_build(tmp_path):
-    rules, settings = tmp_path / "clinic.py", tmp_path / "settings.py"
-    rules.write_text("from settings import DOSE\n" + RULES.replace('action.payload.get("value")', "DOSE"))
-    settings.write_text("DOSE = 1\n")
-    world = World(rules, fast=True)
-    settings.write_text("DOSE = 50\n")
-    with pytest.raises(InvalidField, match=r"settings\.py has changed since clinic\.py was built"):
-        world.fork("old")
-    assert world.fork("new", rules).agent("ada").act("clinic.dose").results == {"clinic": 50}
-    assert world.agent("ada").act("clinic.dose").results == {"clinic": 1}
+@pytest.mark.parametrize("mode", [{}, {"fast": True}, {"native": True}], ids=str)
+@pytest.mark.parametrize(
+    "head", ["from settings import dose_of", "def dose_of():\n import settings\n return settings.dose_of()"]
+)
+def test_a_world_and_its_forks_and_copies_keep_the_imports_that_it_was_created_with(tmp_path, mode, head):
+    def dose(world):
+        return world.agent("ada").act("clinic.dose").results["clinic"]
+
+    rules, settings, units = (tmp_path / f"{name}.py" for name in ("clinic", "settings", "units"))
+    rules.write_text(f"TIMES = 1\n{head}\n" + RULES.replace('action.payload.get("value")', "TIMES * dose_of()"))
+    settings.write_text("import units\ndef dose_of(): return units.DOSE\n")
+    units.write_text("DOSE = 1\n")
+    world = World(rules, strict=True, **mode)
+    units.write_text("DOSE = 5\n")
+    assert [dose(world.fork("same")), dose(world.fork("more", TIMES=2)), dose(world.fork("new", rules))] == [1, 2, 5]
+    for file in (rules, settings, units):
+        file.unlink()
+    assert [dose(world), dose(pickle.loads(pickle.dumps(world)).fork("most", TIMES=3))] == [1, 3]
+
+
+def test_worlds_with_the_seed_none_differ():
+    assert World(seed=None).agent("ada").act("agent.move", to=[1, 1]).ok
+    assert World(seed=None).state_root != World(seed=None).state_root
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"),
+    [
+        ("randint", "use chance, choice, sample or shuffle"),
+        ("every_beats", "did you mean every_beat"),
+        ("World", "`from agentworld.world import World`"),
+        ("batch_run", "`from agentworld.experiments import batch_run`"),
+        ("connect", "`from agentworld_client.agent import connect`"),
+        ("xyzzy", "it has Action, Agent, "),
+    ],
+)
+def test_importing_an_unknown_name_suggests_the_right_one_in_programs_and_rules(tmp_path, name, remedy):
+    with pytest.raises(ImportError, match=f"agentworld has no {name}; .*{remedy}"):
+        exec(f"from agentworld import {name}", {})
+    assert not hasattr(agentworld, name)
+    for line in (f"from agentworld import on, {name}", f"import agentworld; lambda: agentworld.{name}"):
+        (tmp_path / "clinic.py").write_text(line + RULES)
+        with pytest.raises(InvalidField, match=f"line 1: agentworld has no {name}.*{remedy}"):
+            World(tmp_path / "clinic.py", fast=True)
+
+
+@pytest.mark.slow
+def test_rules_may_try_to_import_a_name_that_this_release_lacks(tmp_path):
+    (tmp_path / "clinic.py").write_text("try:\n from agentworld import gauss\nexcept ImportError:\n pass" + RULES)
+    assert World(tmp_path / "clinic.py", fast=True).agent("ada").act("clinic.dose").ok

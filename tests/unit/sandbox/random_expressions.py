@@ -52,12 +52,53 @@ _FORMS = {
         (Offer({str}, {int}),)
         (replace(Offer({str}), price={int}) < Offer({str}),)""",
 }
-_KINDS = {kind: [form.strip() for form in re.split(r" ~ |\n", forms)] for kind, forms in _FORMS.items()}
-_HOLE = re.compile(r"\{(int|float|str|bool|list|strs|dict|tuple)\}")
+_MODULE_FORMS = {
+    "int": "len({set}) ~ sum({set}) ~ {int} ** 2 ~ round({int}, -1) ~ pow({int}, 3, 7) ~ bisect.bisect({list}, {int})",
+    "float": """0.1 ~ 0.7 ~ sum({floats}) ~ sum({floats}, {int}) ~ sum(set({floats})) ~ abs({float}) ** ({float} % 3)
+        {float} ** 2 ~ math.sin({float}) ~ math.exp({float} % 9) ~ math.log(abs({float})) ~ math.prod({floats})
+        math.sumprod({floats}, {floats}) ~ math.dist({floats}, {floats}) ~ math.fsum({floats}) ~ math.tanh({float})
+        statistics.mean({floats}) ~ statistics.fmean({floats}, {floats}) ~ statistics.stdev({floats})
+        statistics.median({floats}) ~ statistics.pvariance({floats}, {float}) ~ statistics.variance({list})""",
+    "floats": """[0.1, 0.2, 0.3] ~ [0.7, 1e16, -1e16] ~ [{float}, {float}, {float}] ~ [{float}, {int}, {float}]
+        [x / 7 for x in {list}] ~ statistics.quantiles({floats}) ~ sorted({floats}, key=round)
+        heapq.nsmallest(2, {floats}, key=round) ~ list(itertools.accumulate({floats}))""",
+    "str": """'ΟΔΟΣ ǆ' ~ 'İstanbul ﬁ' ~ '²٣' ~ '\\xa0a b\\x1c' ~ 'a\\x1db\\x0cc\\x85' ~ '世界' ~ 'ŉᾳ' ~ {str}.casefold()
+        {str}.lstrip() ~ {str}.rstrip() ~ ','.join(map(str, {set})) ~ str({set})""",
+    "bool": """{set} <= {set} ~ {set} == {set} ~ {set}.isdisjoint({set}) ~ {str} in {set} ~ {str}.islower()
+        {str}.isspace() ~ {str}.isalnum() ~ {str}.isnumeric() ~ {str}.isdecimal()""",
+    "strs": "{str}.rsplit() ~ {str}.split(None, 1) ~ {str}.splitlines(True) ~ sorted(map(str, {set}), key=len)",
+    "tuple": """tuple({set}) ~ tuple(drained({set})) ~ raised(abs({float}), {float} % 3) ~ tuple(dict.fromkeys({set}))
+        (statistics.mode({set}),) ~ tuple(Counter({set}).most_common(2))
+        tuple(itertools.combinations({set}, 2))[:9]""",
+    "set": """set() ~ {3, 1, 2, 1} ~ {'ada', 'bob', 'eve'} ~ set(range(0, 90, 7)) ~ set('the quick brown fox')
+        { {int}, {str}, {int} } ~ set({list}) ~ set({str}) ~ set({set}) ~ {(x, 1) for x in {set}} ~ {*{set}, 5, *{list}}
+        ({set} | {set}) ~ ({set} & {set}) ~ ({set} - {set}) ~ ({set} ^ {set}) ~ {set}.union({list}, {set})
+        {set}.intersection({str}) ~ {set}.difference({list}, {set}) ~ {set}.symmetric_difference({list})
+        copy.copy({set}) ~ copy.deepcopy({set}) ~ in_place({set}, {set}, {set}, {set}, {set}) ~ frozenset({set})
+        changed(set({set}), ('discard', 'e'), ('add', {int}), ('pop',), ('update', {str}))
+        changed(set({set}), ('intersection_update', {set}), ('add', 'x'), ('difference_update', {str}))
+        changed(set({set}), ('clear',), ('add', 9), ('add', 2), ('symmetric_difference_update', {set}))
+        {frozenset({list}), frozenset({str}), frozenset()} ~ ({dict}.keys() | {set}) ~ ({dict}.keys() & {dict}.keys())
+        ({dict}.keys() - {strs}) ~ ({dict}.items() ^ {dict}.items()) ~ ({set} - {dict}.keys()) ~ ({set} & {dict}.keys())
+        ({set} | {dict}.items()) ~ (table.keys() | {set}) ~ (table.keys() & ['k7', 'k1', 'k4']) ~ ({set} - table.keys())
+        (table.items() - {set}) ~ ({set} ^ table.keys())""",
+}
+"""Further forms, for which plain CPython need not agree with a module. test_emulation.py defines their functions."""
+_HOLE = re.compile(r"\{(int|float|floats|str|bool|list|strs|dict|tuple|set)\}")
 
 
-def random_expression(rng: random.Random, kind: str, depth: int = 3) -> str:
+def _parse_grammar(*parts: dict[str, str]) -> dict[str, list[str]]:
+    grammar: dict[str, list[str]] = {}
+    for kind, forms in (pair for part in parts for pair in part.items()):
+        grammar.setdefault(kind, []).extend(form.strip() for form in re.split(r" ~ |\n", forms))
+    return grammar
+
+
+_KINDS, ALL_KINDS = _parse_grammar(_FORMS), _parse_grammar(_FORMS, _MODULE_FORMS)
+
+
+def random_expression(rng: random.Random, kind: str, depth: int = 3, grammar: dict[str, list[str]] = _KINDS) -> str:
     """Return a random expression of a kind, with subexpressions nested at most ``depth`` levels deep."""
-    forms = _KINDS[kind]
+    forms = grammar[kind]
     form = rng.choice(forms if depth else [form for form in forms if not _HOLE.search(form)])
-    return _HOLE.sub(lambda hole: random_expression(rng, hole[1], max(depth - 1, 0)), form)
+    return _HOLE.sub(lambda hole: random_expression(rng, hole[1], max(depth - 1, 0), grammar), form)
