@@ -1,9 +1,10 @@
-"""A PettingZoo environment backed by an in-process world. In each step, all agents act together in one block."""
+"""A PettingZoo environment backed by an in-process world. A step executes all agents' actions in random order."""
 
 from __future__ import annotations
 
 import copy
 import dataclasses
+import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -11,9 +12,11 @@ from typing import Any
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
+from agentworld.modules import load_modules
 from agentworld.world import World
 from agentworld_client.events import Event
 from agentworld_client.visibility import visible_receipt
+from agentworld_core.hashing import digest
 from agentworld_core.messages import Receipt
 
 __all__ = ["WorldEnv"]
@@ -25,13 +28,14 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     A subclass implements ``action``, ``encode_view`` and ``rewards``. An agent's observation then comes from the same
     view that it would get as a player of a running world. ``self.world`` is the ``World`` of the current episode.
 
-    - ``modules``: the rule scripts or .wasm files, as for ``World``.
+    - ``modules``: the rule scripts or .wasm files, as for ``World``. They are read once, for all episodes.
     - ``agents``: the names of the agents.
     - ``action_space`` and ``observation_space``: the spaces, which all agents share.
     - ``rounds``: the number of steps after which an episode is truncated.
     - ``step_ms``: the milliseconds of world time that pass in each step.
     - ``strict``: passed to each ``World``, so that a rule that fails raises RuleFailed.
     - ``fast`` and ``fuel_limit``: also passed to each ``World``. ``fast=True`` runs the same episodes in less time.
+    - Other keywords are passed to each ``World`` too, such as ``beat_ms`` or a parameter of the rules like ``TAX=20``.
 
     A copy of the environment has its own world.
     """
@@ -42,7 +46,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
 
     def __init__(
         self,
-        modules: Iterable[Path | str],
+        modules: Path | str | Iterable[Path | str],
         agents: Sequence[str],
         *,
         action_space: spaces.Space[Any],
@@ -52,17 +56,21 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         strict: bool = False,
         fast: bool = False,
         fuel_limit: int | None = None,
+        **options: Any,
     ):
+        if "seed" in options:
+            raise TypeError("each episode has its own seed, so pass it to reset(seed=...) instead")
         self.possible_agents = list(agents)
         self.agents: list[str] = []
         self.world = World()
-        self._modules = tuple(modules)
+        self._modules: Any = load_modules(modules)
         self._spaces = dict.fromkeys(agents, (action_space, observation_space))
         self._rounds, self._step_ms = rounds, step_ms
-        self._world_options: dict[str, Any] = {"strict": strict, "fast": fast, "fuel_limit": fuel_limit}
+        self._world_options: dict[str, Any] = {"strict": strict, "fast": fast, "fuel_limit": fuel_limit, **options}
         self._observations: dict[str, Any] = {}
         self._seed: int | None = None
         self._episode = self._round = 0
+        self._world_seed = ""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}: round {self._round} of {self._rounds} in {self.world!r}>"
@@ -118,13 +126,14 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         """Start an episode in a new world, and return the observations and infos by agent.
 
         With ``seed``, this is the first episode of that seed. Without it, this is the next episode of the previous
-        seed.
+        seed. An environment that has never had a seed draws a new one for each episode, and so do its copies.
         """
         if seed is None:
             self._episode += 1
         else:
             self._seed, self._episode = seed, 0
-        self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", **self._world_options)
+        self._world_seed = f"{secrets.randbits(63)}/0" if self._seed is None else f"{self._seed}/{self._episode}"
+        self.world = World(self._modules, seed=self._world_seed, **self._world_options)
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))
         self._observations = {name: self.observe(name) for name in self.agents}
@@ -135,6 +144,8 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, bool], dict[str, bool], dict[str, dict[str, Any]]]:
         """Execute the agents' choices, and return the observations, rewards, terminations, truncations and infos.
 
+        The actions are executed one after another, in an order that is drawn from the seed for each step.
+
         The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. Unless
         the subclass overrides ``observe``, it holds only the fields that a player may see: ``position``,
         ``first_event_id`` and ``event_count`` are 0, and the error of a failed rule is hidden. An agent that has left
@@ -142,6 +153,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         """
         names, previous_height = self.agents, self.world.height
         chosen = {name: action for name in names if (action := self.action(name, actions[name])) is not None}
+        chosen = {name: chosen[name] for name in sorted(chosen, key=self._draw_turn)}
         receipts = self.world.step(
             [self._actors[name].action(kind, **payload) for name, (kind, payload) in chosen.items()], ms=self._step_ms
         )
@@ -158,6 +170,10 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         is_over = self._round >= self._rounds
         self.agents = [] if is_over else [name for name in names if not has_left[name]]
         return observations, rewards, has_left, dict.fromkeys(names, is_over), infos
+
+    def _draw_turn(self, agent: str) -> bytes:
+        """Return the key that sorts an agent's action in this step. It does not depend on who else acts."""
+        return digest(f"{self._world_seed}/{self._round}/{agent}".encode())
 
 
 def _as_player_sees(receipt: Receipt) -> Receipt:

@@ -177,3 +177,76 @@ def test_environment_without_an_observation_names_both_methods():
     env = WorldEnv([], ["ada"], action_space=spaces.Discrete(1), observation_space=spaces.Discrete(1))
     with pytest.raises(TypeError, match=r"override encode_view\(\) or observe\(\)"):
         env.reset()
+
+
+RACE = """
+from agentworld import chance, emit, on
+
+PRIZE = 1
+
+
+@on("race.run")
+def run(state, action):
+    if state.get("time_ms") != action.time_ms:
+        state["time_ms"] = action.time_ms
+        emit("race.won", agent=action.actor, prize=PRIZE, luck=chance(10**9))
+"""
+RUNNERS = ["ada", "bob", "eve"]
+
+
+class Race(WorldEnv):
+    """The agent whose action is executed first wins the step."""
+
+    def __init__(self, rules, agents=RUNNERS, **options):
+        space = spaces.Discrete(1)
+        super().__init__(rules, agents, action_space=space, observation_space=space, step_ms=1, fast=True, **options)
+
+    def action(self, agent, choice):
+        return "race.run", {}
+
+    def encode_view(self, view):
+        return 0
+
+    def rewards(self, events):
+        return {event.data["agent"]: event.data["prize"] for event in events if event.name == "race.won"}
+
+    def play(self, seed=None, steps=10):
+        self.reset(seed=seed)
+        for _ in range(steps):
+            self.step(dict.fromkeys(self.agents, 0))
+        return [event.data for event in self.world.events("race.won")]
+
+
+@pytest.fixture
+def race(tmp_path):
+    (tmp_path / "race.py").write_text(RACE)
+    return tmp_path / "race.py"
+
+
+@pytest.mark.slow
+def test_no_agent_acts_first_more_often_than_the_others(race):
+    def winners(env, seed):
+        return [win["agent"] for win in env.play(seed, steps=90)]
+
+    env = Race([race])
+    first = winners(env, 1)
+    assert all(20 <= first.count(name) <= 40 for name in RUNNERS)
+    assert first not in (winners(env, None), winners(env, 2))
+    assert first == winners(Race([race], RUNNERS[::-1]), 1)
+
+
+@pytest.mark.slow
+def test_environments_without_a_seed_play_different_episodes(race):
+    env = Race([race])
+    env.reset()
+    assert env.play() != copy.copy(env).play() != Race([race]).play()
+    assert copy.copy(env).play() != copy.copy(env).play()
+
+
+@pytest.mark.slow
+def test_every_episode_has_the_parameters_and_the_rules_that_the_environment_was_created_with(race):
+    env = Race(str(race), PRIZE=5)
+    race.write_text(RACE.replace("prize=PRIZE", "prize=0"))
+    assert [win["prize"] for win in pickle.loads(pickle.dumps(env)).play(steps=1)] == [5]
+    with pytest.raises(TypeError, match=r"reset\(seed="):
+        Race([race], seed=1)
