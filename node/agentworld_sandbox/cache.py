@@ -18,6 +18,7 @@ from pathlib import Path
 
 from agentworld_client.util.files import atomic_writer
 from agentworld_client.util.os_errors import reason_of, remedy_of
+from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import digest
 
@@ -25,6 +26,8 @@ _log = logging.getLogger(__name__)
 
 _MAGIC = b"agentworld native 1\n"
 _SUFFIX = ".native"
+_ENTRY = r"[^.]+\.[^.]+\.native"
+_TEMPORARY = r"\..+\.native\.[0-9a-f]{8}"
 _ABANDONED_SECONDS = 600
 """The age at which a temporary file is deleted. A younger one may belong to a process that is still writing it."""
 
@@ -131,9 +134,9 @@ class MachineCodeCache:
     def _evict(self, size: int) -> None:
         """Delete the least recently used files until ``size`` more bytes fit within the limit."""
         files = []
-        for entry in os.scandir(self._directory):
+        for entry in list_own(self._directory, f"{_ENTRY}|{_TEMPORARY}"):
             with contextlib.suppress(FileNotFoundError):  # another process that shares the directory has deleted it
-                files.append((entry.stat(follow_symlinks=False), entry.path))
+                files.append((entry.lstat(), entry))
         files.sort(key=lambda item: (item[0].st_mtime_ns, item[1]))
         total = sum(item[0].st_size for item in files)
         for status, path in files:
@@ -147,8 +150,8 @@ class MachineCodeCache:
 def _secure_directory(directory: Path) -> None:
     """Create the cache directory if necessary, restrict it to the current user, and delete old temporary files.
 
-    If its mode was not 0700, all files are deleted, because another user may have written them. Raises InvalidField if
-    the directory cannot be used.
+    If its mode was not 0700, all entries are deleted, because another user may have written them. Raises InvalidField
+    if the directory cannot be used.
     """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -161,9 +164,9 @@ def _secure_directory(directory: Path) -> None:
             )
         if stat.S_IMODE(status.st_mode) != 0o700:
             directory.chmod(0o700)
-            for entry in list(os.scandir(directory)):
-                os.unlink(entry.path)
-        for leftover in directory.glob(".*"):
+            for entry in list_own(directory, _ENTRY):
+                entry.unlink()
+        for leftover in list_own(directory, _TEMPORARY):
             with contextlib.suppress(FileNotFoundError):
                 if leftover.lstat().st_mtime < time.time() - _ABANDONED_SECONDS:
                     leftover.unlink()

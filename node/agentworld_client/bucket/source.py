@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import (
@@ -42,6 +43,7 @@ MAX_PARALLEL_DOWNLOADS = 8
 MAX_RESULT_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 """The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
+_OWN_NAME = re.compile(r"[0-9a-f]+|[^.]\S*\.age")
 MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
 """The download limit for all membership directories together. Revocations and key backups each have the same."""
 
@@ -80,7 +82,7 @@ class BucketSource:
 
     async def tip(self) -> Tip | None:
         """Return the latest block that has been uploaded completely, or None if there is none."""
-        pages = await self._store.sizes(f"{self.genesis_hash}/blocks")
+        pages = await self._list("blocks")
         if not pages:
             return None
         self._page = (0, [])
@@ -172,12 +174,17 @@ class BucketSource:
         """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
         return list(reversed((await self._documents("keys")).values()))
 
+    async def _list(self, folder: str) -> list[str]:
+        """Return the names of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
+        names = await self._store.sizes(f"{self.genesis_hash}/{folder}")
+        return [name for name in names if _OWN_NAME.fullmatch(name.rpartition("/")[2])]
+
     async def _documents(self, folder: str) -> dict[str, bytes]:
         """Download the objects under one of the world's prefixes, and return them by name, oldest first.
 
         If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
         """
-        names = list(await self._store.sizes(f"{self.genesis_hash}/{folder}"))
+        names = await self._list(folder)
         documents, size = dict[str, bytes](), 0
         for end in range(len(names), 0, -MAX_PARALLEL_DOWNLOADS):
             batch = names[max(0, end - MAX_PARALLEL_DOWNLOADS) : end]

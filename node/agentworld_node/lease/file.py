@@ -144,7 +144,7 @@ class FileLeaseStore:
     def _list_versions(self) -> list[int]:
         prefix = f"{self._path.name}."
         names = [name.removeprefix(prefix) for name in os.listdir(self._path.parent) if name.startswith(prefix)]
-        return sorted(int(name) for name in names if name.isdecimal())
+        return sorted(int(name) for name in names if name.isdecimal() and len(name) == 12)
 
     def _version_path(self, version: int) -> Path:
         return self._path.with_name(f"{self._path.name}.{version:012d}")

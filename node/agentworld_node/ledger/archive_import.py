@@ -16,6 +16,7 @@ from pathlib import Path
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.source import WorldSource
+from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ledger.block import Execution, block_hash_of
 from agentworld_core.ledger.chain import ChainLinks
@@ -206,7 +207,7 @@ def _check_target(data_dir: Path) -> Path:
         raise InvalidField(f"cannot be read: {error.strerror}", field="data", value=data_dir) from error
     if is_occupied:
         raise InvalidField(
-            "is not an empty directory", field="data", value=data_dir, remedy="specify a new or empty directory"
+            describe_contents(data_dir), field="data", value=data_dir, remedy="specify a new or empty directory"
         )
     return data_dir.absolute()
 

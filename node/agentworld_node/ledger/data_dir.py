@@ -14,14 +14,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
+from agentworld_client.util.own_files import list_own
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
+from agentworld_core.ids import ID_PATTERN
 from agentworld_node.ledger.blocks import GENESIS
 from agentworld_node.ledger.migration import copy_v1_votes, load_v1_data, migrate
 from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
 from agentworld_node.storage.errors import VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, create_dirs, take_lock
-from agentworld_node.storage.format_v1 import check_readable, install_guard, needs_migration, remove_guard
+from agentworld_node.storage.format_v1 import check_readable, install_guard, needs_migration, remove_guard, segments
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import VotesFile, check_wal
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
@@ -170,7 +172,7 @@ def find_data_dir(path: Path) -> Path:
     The path may be the data directory itself, a node's directory that contains it, or the directory of a local world.
     For a world, the node with the most block data is chosen, as it is probably the furthest ahead.
     """
-    candidates = (path, path / "data", *path.glob("nodes/*/data"))
+    candidates = (path, path / "data", *(node / "data" for node in list_own(path / "nodes", ID_PATTERN)))
     data_dirs = [candidate for candidate in candidates if (candidate / WORLD_DB).exists() or needs_migration(candidate)]
     if not data_dirs:
         remedy = "specify the directory that `agentworld up` uses, or the directory that contains a node's world.sqlite"
@@ -180,7 +182,7 @@ def find_data_dir(path: Path) -> Path:
 
 def _block_data_bytes(data_dir: Path) -> int:
     """Return the size of the files that hold a data directory's blocks, in the current or the earlier disk format."""
-    files = (item for name in ("world.sqlite*", "log/*.wal") for item in data_dir.glob(name))
+    files = [*list_own(data_dir, r"world\.sqlite(-wal)?"), *segments(data_dir, "log")]
     return sum(item.stat().st_size for item in files)
 
 

@@ -154,7 +154,7 @@ def _move_blobs(data_dir: Path, job: CopyJob) -> None:
             _import_blobs(location, job.world)
         # Once a pack cannot be deleted, keep all later ones too. That pack may mark a blob as deleted that a later pack
         # stores again, and a migration that restarted without the later pack would lose the blob.
-        may_delete = may_delete and format_v1.try_remove(location)
+        may_delete = may_delete and format_v1.try_remove(location, data_dir)
         if not may_delete and index >= copied_count:
             job.position.save(blobs=location.name)
 

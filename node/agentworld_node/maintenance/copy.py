@@ -6,6 +6,7 @@ import os
 import shutil
 from pathlib import Path
 
+from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import ALERTS_FILE, AlertQueue
 from agentworld_node.ledger.data_dir import VOTES, check_data_dir, read_votes, read_world
@@ -24,7 +25,7 @@ def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) 
     """
     check_data_dir(path)
     if target.exists() and any(target.iterdir()):
-        raise InvalidField("is not empty", field="TARGET", value=target, remedy="specify a new directory")
+        raise InvalidField(describe_contents(target), field="TARGET", value=target, remedy="specify a new directory")
     unfinished = target / f"{WORLD_DB}.new"
     with typed_errors("copying the data directory", target):
         create_dirs(files, target)

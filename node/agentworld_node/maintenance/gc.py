@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import dataclasses
 import shlex
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from agentworld_client.util.own_files import delete_own
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.data_dir import STATES, DataDir, check_data_dir, read_stopped_world
@@ -111,7 +111,7 @@ def _open_for_writing(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
     except StorageFull:
         if not (path / STATES).exists():
             raise
-        shutil.rmtree(path / STATES)
+        delete_own(path / STATES, "[0-9]+|new")
         data_dir = DataDir.open(path, files=files)
     with data_dir:
         yield data_dir.world

@@ -19,17 +19,20 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import re
 import shutil
 import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO, NamedTuple
 from zlib import crc32
 
+from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_core.hashing import content_id
+from agentworld_core.ids import HASH_PATTERN
 from agentworld_node.storage.errors import StorageFailed, typed_errors
 from agentworld_node.storage.filesystem import FileSystem, create_dirs, write_durably
 from agentworld_node.storage.world_file import WORLD_DB
@@ -49,16 +52,14 @@ GUARD = f"{LOG}/{1:020d}.wal"
 _GUARD_MAGIC = b"AWWAL\x00\x00\x02"
 
 _PACKS = f"{BLOBS}/packs"
-_LOOSE_BLOBS = "[0-9a-f][0-9a-f]"
-# The names that format 1 uses. An administrator may keep other files among them, such as index.sqlite.bak.
-_V1_FILE_PATTERNS = (
-    *(f"{name}/{'[0-9]' * 20}.*" for name in (LOG, VOTES)),
-    f"{VOTES}/lock",
-    f"{_PACKS}/{'[0-9]' * 10}.*",
-    f"{_PACKS}/lock",
-    *(f"{BLOBS}/{name}" for name in (_LOOSE_BLOBS, "tmp", "quarantine")),
-    *(f"{name}{suffix}" for name in (INDEX, PINS) for suffix in ("", "-wal", "-shm", "-journal", ".damaged")),
+_SEGMENT, _PACK, _LOOSE_DIR = r"[0-9]{20}\.wal", r"[0-9]{10}\.pack", "[0-9a-f]{2}"
+OWN_FILES = (
+    rf"({LOG}|{VOTES})/[0-9]{{20}}\.(wal|new|note|note\.new)|({VOTES}|{_PACKS})/lock"
+    rf"|{_PACKS}/[0-9]{{10}}\.(pack|index|new)"
+    rf"|{BLOBS}/({_LOOSE_DIR}/{_LOOSE_DIR}|quarantine)/{HASH_PATTERN}|{BLOBS}/tmp/{HASH_PATTERN}(\.[0-9]+){{3}}"  # noqa: S108
+    r"|(index|pins)\.sqlite(-wal|-shm|-journal|\.damaged|\.is-damaged)?"
 )
+"""The paths of the files that format 1 uses. An administrator may keep others among them, such as index.sqlite.bak."""
 _V1_DIRECTORIES = (_PACKS, BLOBS, VOTES)
 
 _CRC_BYTES, _MAGIC_BYTES, _MARKER_BYTES = 4, 8, 8
@@ -150,34 +151,40 @@ def install_guard(data_dir: Path, *, files: FileSystem) -> None:
         write_durably(
             files, path, crc32(header).to_bytes(_CRC_BYTES, "little") + header, temporary=path.with_suffix(".new")
         )
-    for pattern in _V1_FILE_PATTERNS:
-        for old_file in data_dir.glob(pattern):
-            if old_file != path:
-                try_remove(old_file)
+    for old_file in [*data_dir.iterdir(), *(data_dir / LOG).iterdir()]:
+        if old_file != path and re.fullmatch(OWN_FILES, old_file.relative_to(data_dir).as_posix()):
+            try_remove(old_file, data_dir)
     for name in _V1_DIRECTORIES:
         if os.path.lexists(data_dir / name):
-            # A mount point, or a directory with other files in it, can never be deleted, so we warn only once.
-            try_remove(data_dir / name, recursive=False, quiet=was_guarded)
+            try_remove(data_dir / name, data_dir)
+            _remove_link_or_report(data_dir / name, quiet=was_guarded)
 
 
-def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bool:
-    """Delete a migrated file, link or directory, and return whether that succeeded.
+def try_remove(path: Path, data_dir: Path) -> bool:
+    """Delete a migrated file, or the migrated files in a directory, and return whether that succeeded.
 
-    A failure is only logged, because the node no longer needs the data. For example, a mount point can never be
-    deleted.
+    A failure is only logged, because the node no longer needs the data.
     """
     try:
-        if path.is_symlink() or not path.is_dir():
-            path.unlink()
-        elif recursive:
-            shutil.rmtree(path)
+        if path.is_dir():
+            delete_own(path, OWN_FILES, prefix=f"{path.relative_to(data_dir).as_posix()}/")
         else:
-            path.rmdir()
+            path.unlink()
     except OSError as error:
-        level = logging.DEBUG if quiet else logging.WARNING
-        log.log(level, "cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
+        log.warning("cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
         return False
     return True
+
+
+def _remove_link_or_report(directory: Path, *, quiet: bool) -> None:
+    """Delete a link to an emptied directory. A mount point, or a directory with other files, stays and is logged."""
+    if directory.is_symlink():
+        with suppress(OSError):  # it is logged below
+            directory.unlink()
+    if os.path.lexists(directory) and not quiet:
+        log.warning(
+            "cannot delete %s, which is a mount point or has other files. It is left over from data format 1", directory
+        )
 
 
 def remove_guard(data_dir: Path, *, files: FileSystem) -> None:
@@ -205,9 +212,7 @@ def segments(data_dir: Path, name: str) -> list[Path]:
     The dummy segment that keeps earlier releases out of a migrated directory is left out.
     """
     return [
-        path
-        for path in sorted((data_dir / name).glob("*.wal"))
-        if path != data_dir / GUARD or not _is_guarded(data_dir)
+        path for path in list_own(data_dir / name, _SEGMENT) if path != data_dir / GUARD or not _is_guarded(data_dir)
     ]
 
 
@@ -229,14 +234,18 @@ def blob_locations(data_dir: Path) -> list[Path]:
     The pack files, which hold many blobs each, come first. The directories with one file per blob follow. The order
     matters: a later record for a blob overrides an earlier one.
     """
-    packs, loose = (data_dir / _PACKS).glob("*.pack"), (data_dir / BLOBS).glob(_LOOSE_BLOBS)
-    return [*sorted(packs), *sorted(loose)]
+    loose = [path for path in list_own(data_dir / BLOBS, _LOOSE_DIR) if _loose_files(path)]
+    return [*list_own(data_dir / _PACKS, _PACK), *loose]
+
+
+def _loose_files(location: Path) -> list[Path]:
+    return [path for directory in list_own(location, _LOOSE_DIR) for path in list_own(directory, HASH_PATTERN)]
 
 
 def blobs_in(location: Path) -> Iterator[Blob]:
     """Yield the blobs and deletion markers in a pack file or a directory of loose blobs, skipping damaged blobs."""
     if location.is_dir():
-        for path in location.glob("*/*"):
+        for path in _loose_files(location):
             with path.open("rb") as file:
                 data = _read(file, 0, path.stat().st_size)
             if content_id(data) == path.name:

@@ -33,6 +33,7 @@ def access_entries(spec: WorldSpec) -> list[SecretEntry]:
 def save_access_secrets(world_dir: WorldDir, spec: WorldSpec, contents: Mapping[str, bytes]) -> None:
     """Store those of ``contents``, by file name, that are entries of a World's certificate and tokens."""
     with locked(world_dir.folder):
+        world_dir.claim_secrets([*spec.node_entries, *access_entries(spec)])
         for entry in access_entries(spec):
             if entry.file_name in contents:
                 world_dir.write(world_dir.secrets_folder / entry.file_name, contents[entry.file_name])

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import json
 import secrets
-import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.util.own_files import delete_own
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
 from agentworld_control.access_status import access_status
 from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
 from agentworld_core.access import AccessPolicy
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
+from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.access_secrets import read_access_secrets
 from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
 from agentworld_node.supervisor.world_dir import WorldDir
@@ -51,6 +52,8 @@ class AccessStore:
             may_close_peers=may_close_peers,
         )
         plan = self._plan(inputs, now_ms=now_ms)
+        for name in plan.deletes:
+            (self._tokens_folder / name).unlink(missing_ok=True)
         generated = {name: data for name, data in {**generated, **plan.writes}.items() if name not in plan.deletes}
         self._world_dir.write(self._generated_file, _encode_generated(generated))
         self._world_dir.write(self._world_dir.access_file, plan.policy.to_json().encode())
@@ -63,8 +66,7 @@ class AccessStore:
         if not self._generated_file.exists():
             return  # the world was never protected, so a directory with one of these names is the user's
         for folder in (self._tokens_folder, self._world_dir.access_file.parent):
-            if folder.exists():
-                shutil.rmtree(folder)
+            delete_own(folder, layout.ACCESS_FILES, prefix=f"{folder.name}/")
 
     def describe(self, world: World, plan: AccessPlan) -> dict[str, Any]:
         """Return a World's ``status.access``, in which each token also has the path of the ``file`` that holds it."""
@@ -96,9 +98,6 @@ class AccessStore:
     def _save_token_files(self, generated: Mapping[str, SecretData]) -> None:
         for name, data in generated.items():
             self._world_dir.write(self._tokens_folder / name, data.get(TOKEN_KEY, b"") + b"\n")
-        for path in self._tokens_folder.glob("[!.]*"):
-            if path.name not in generated and path.is_file():
-                path.unlink(missing_ok=True)
 
 
 def _parse_generated(data: bytes) -> dict[str, SecretData]:

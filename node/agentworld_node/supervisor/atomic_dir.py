@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import InvalidField
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, sync_tree, take_lock
@@ -25,7 +26,7 @@ def create_dir_atomically(folder: Path, *, keep: str = "") -> Iterator[Path]:
         is_used = target.exists() and (not target.is_dir() or any(target.iterdir()))
     if is_used:
         remedy = "specify a new directory with --data, or move the existing files elsewhere"
-        raise InvalidField("is not empty", field="--data", value=target, remedy=remedy)
+        raise InvalidField(describe_contents(target), field="--data", value=target, remedy=remedy)
     temporary = target.with_name(f".{target.name}.new")
     with typed_errors("creating the world directory", temporary):
         temporary.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from agentworld_client.util.own_files import is_system_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import World
@@ -79,7 +80,7 @@ def _read_source_dir(folder: Path, key: str = "") -> ArtifactSource:
     try:
         entries = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
         paths = [path for path in entries if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
-        for path in paths[:MAX_CODE_FILES]:
+        for path in [path for path in paths if not is_system_file(path)][:MAX_CODE_FILES]:
             with path.open("rb") as file:
                 # Reading one byte more than the limit is enough for the file to be rejected as too large.
                 files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)

@@ -17,6 +17,7 @@ from typing import Any, ClassVar
 
 from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_client.util.input_files import STANDARD_INPUT, read_file, source_name
+from agentworld_client.util.own_files import is_system_file
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
@@ -322,6 +323,7 @@ def _expand_paths(paths: Iterable[Path], complaints: list[Complaint]) -> Iterato
             yield path
         elif path.is_dir():
             files = sorted(item for item in path.iterdir() if item.suffix.lower() in SUFFIXES and item.is_file())
+            files = [item for item in files if not is_system_file(item)]
             if len(files) > MAX_FILES:
                 error = InvalidField(
                     f"contains more than {MAX_FILES} files", remedy="pass the manifest files individually"

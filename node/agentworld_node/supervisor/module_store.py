@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_control.modules.build import BuiltModule, decode_build_output, download_files, encode_build_output
 from agentworld_core.dataclass import dataclass
+from agentworld_core.ids import ID_PATTERN
+from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
 
 
@@ -39,7 +41,7 @@ class ModuleStore:
 
     def module_ids(self) -> list[str]:
         """Return the IDs of the modules that have a record."""
-        return sorted(path.parent.name for path in self._directory.glob("*/record.json"))
+        return [path.name for path in list_own(self._directory, ID_PATTERN) if (path / "record.json").exists()]
 
     def record(self, module_id: str) -> ModuleRecord:
         """Return a module's record, or an empty one if it is missing or damaged."""
@@ -53,7 +55,7 @@ class ModuleStore:
 
     def delete(self, module_id: str) -> None:
         """Delete all files of a module."""
-        shutil.rmtree(self._directory / module_id)
+        delete_own(self._directory / module_id, layout.DEPLOYMENT_FILES)
 
     def load_build(self, module_id: str, source_hash: str) -> BuiltModule | None:
         """Return the module that was built from this source, if it is stored."""
@@ -63,7 +65,7 @@ class ModuleStore:
     def save_build(self, module: BuiltModule, source_hash: str) -> None:
         """Store a built module in place of the previous build."""
         directory = self._directory / module.module_id
-        for path in directory.glob("*.build"):
+        for path in list_own(directory, layout.BUILD_FILE):
             path.unlink()
         self._world_dir.write(directory / f"{source_hash}.build", encode_build_output(module).encode())
 

@@ -43,18 +43,19 @@ import os
 import re
 import shlex
 import shutil
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
 from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
+from agentworld_client.util.own_files import delete_own, is_system_file, list_own
 from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
-from agentworld_core.ids import peer_id_of
+from agentworld_core.ids import ID_PATTERN, peer_id_of
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.drafts import Draft, read_draft
@@ -71,6 +72,8 @@ from agentworld_core.planning.node_config import (
 )
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
+from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
+from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_PORT_FILE, InternalPort
 from agentworld_node.supervisor.files import check_link_support, locked, write_file
 
@@ -108,7 +111,7 @@ class WorldDir:
         """
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            unrelated = [path.name for path in self.folder.iterdir() if not _OWN_NAMES.fullmatch(path.name)]
+            unrelated = [path.name for path in self.folder.iterdir() if not _is_expected(path)]
             check_link_support(self.folder)
         except OSError as error:
             raise InvalidField(
@@ -116,7 +119,7 @@ class WorldDir:
             ) from error
         if unrelated and not (self.folder / "world.json").exists():
             raise InvalidField(
-                "is not empty and does not contain a world",
+                f"does not contain a world, and is not empty: it contains {min(unrelated)}",
                 field="--data",
                 value=self.folder,
                 remedy="specify an empty directory",
@@ -129,18 +132,29 @@ class WorldDir:
         count as equivocation.
         """
         trash_dir = self.folder / _TRASH_DIR
-        shutil.rmtree(trash_dir, ignore_errors=True)  # left over if an earlier call was interrupted
+        if trash_dir.exists():  # an earlier call was interrupted
+            self._empty_trash()
         trash_dir.mkdir(mode=0o700)
-        preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, "lock", _TRASH_DIR)
-        entries = [path for path in sorted(self.folder.iterdir()) if path.name not in preserved]
-        generated = [path for path in entries if _GENERATED_NAMES.fullmatch(path.name)]
         # Move everything aside before deleting it. Renaming is almost instant, so an interruption of the slow deletion
         # does not leave a partial world.
-        for path in generated:
+        for path in list_own(self.folder, layout.TOP_LEVEL_NAMES):
             path.rename(trash_dir / path.name)
-        shutil.rmtree(trash_dir)
+        self._empty_trash()
         self._signer_cache.clear()
-        return [path.name for path in entries if path not in generated]
+        preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, "lock")
+        return [path.name for path in sorted(self.folder.iterdir()) if path.name not in preserved]
+
+    def _empty_trash(self) -> None:
+        """Delete our files in the trash directory, and move the user's files back to where they were."""
+        trash_dir = self.folder / _TRASH_DIR
+        _delete_secrets(trash_dir / "secrets", self._stored_secret_names(trash_dir / "secrets"))
+        (trash_dir / "secrets" / _SECRET_NAMES_FILE).unlink(missing_ok=True)
+        delete_own(trash_dir, layout.WORLD_FILES)
+        if trash_dir.exists():
+            for path in trash_dir.iterdir():
+                target = self.folder / path.name
+                path.rename(unused_path(LOCAL_FILES, target, "kept") if target.exists() else target)
+            trash_dir.rmdir()
 
     def has_required_files(self, node_ids: Iterable[str]) -> bool:
         """Return whether the stored manifests, the genesis and the network identities of these nodes all exist."""
@@ -200,7 +214,7 @@ class WorldDir:
         """
         if self.genesis_file.exists():
             raise InvalidField("already has a genesis", field=str(self.folder))
-        if next(self.folder.glob("nodes/*/data/log"), None) is not None:
+        if any(map(_has_been_used, layout.data_dirs(self.folder))):
             # A new genesis would start a different world, which these nodes would reject.
             raise InvalidField(
                 "is missing, but the nodes already have blocks of this world",
@@ -211,7 +225,7 @@ class WorldDir:
 
     def signed(self) -> SignedDocuments:
         """Return the stored revocations, signed here or received from nodes, and any pending membership directory."""
-        paths = sorted((self.folder / "revocations").glob("*.cbor"))
+        paths = list_own(self.folder / "revocations", layout.REVOCATION_FILE)
         revocations = [self.read(path, lambda data: decode(Revocation, data)) for path in paths]
         return SignedDocuments(
             revocations={statement.key_id: statement for statement in revocations if statement is not None},
@@ -273,7 +287,7 @@ class WorldDir:
 
     def unsigned(self) -> dict[str, bytes]:
         """Return the contents of the drafts that are waiting for signatures, by file name."""
-        paths = sorted((self.folder / UNSIGNED_DIR).glob("[!.]*.cbor"))
+        paths = list_own(self.folder / UNSIGNED_DIR, layout.DRAFT_FILE)
         contents = {path.name: self.read(path, bytes) for path in paths}
         return {name: data for name, data in contents.items() if data is not None}
 
@@ -303,15 +317,12 @@ class WorldDir:
 
     def signers(self, key: str) -> dict[int, Ed25519Signer]:
         """Return the stored private keys of the MembershipKey named ``key``, by generation number."""
-        signers = {}
-        for path in sorted((self.folder / "keys" / key).glob("g*.pem")):
-            if path.stem[1:].isdecimal():
-                signers[int(path.stem[1:])] = key_files.load(path, parse=self._parse_signer)
-        return signers
+        paths = list_own(self.folder / "keys" / key, layout.KEY_FILE)
+        return {int(path.stem[1:]): key_files.load(path, parse=self._parse_signer) for path in paths}
 
     def all_signers(self) -> list[Ed25519Signer]:
         """Return the stored private keys of all generations of all MembershipKeys."""
-        folders = sorted((self.folder / "keys").glob("*"))
+        folders = list_own(self.folder / "keys", ID_PATTERN)
         return [signer for folder in folders for signer in self.signers(folder.name).values()]
 
     def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
@@ -376,7 +387,7 @@ class WorldDir:
         Only the keys whose IDs are in ``trusted`` are copied.
         """
         recovered = False
-        for path in sorted((self.node_folder(node_id) / "keys").glob("g*.pem")):
+        for path in list_own(self.node_folder(node_id) / "keys", layout.KEY_FILE):
             with contextlib.suppress(AgentWorldError):
                 destination = self.folder / "keys" / key / path.name
                 if key_files.load(path, parse=self._parse_signer).key_id in trusted and not destination.exists():
@@ -467,9 +478,9 @@ class WorldDir:
 
     def node_configs(self) -> list[NodeConfig]:
         """Return the stored configurations of all nodes, sorted by node ID."""
-        paths = sorted((self.folder / "nodes").glob("*/config.json"))
-        configs = [self.node_config(path.parent.name) for path in paths]
-        return [config for config in configs if config is not None]
+        configs = {path.name: self.node_config(path.name) for path in layout.node_dirs(self.folder)}
+        # The configuration in a copy of a node's directory still has the original's ID.
+        return [config for name, config in configs.items() if config is not None and config.node_id == name]
 
     def node_config(self, node_id: str) -> NodeConfig | None:
         """Return the stored configuration of a node, or None if it is missing or damaged."""
@@ -558,16 +569,32 @@ class WorldDir:
     ) -> list[str]:
         """Store the entries of Secrets that the nodes need, and return a message for each one that is still missing.
 
-        ``contents`` holds new values by file name. ``secrets`` lists all entries that are needed; any other stored
-        entry is deleted, unless it is in ``keep``. The nodes read an entry again each time they use it.
+        ``contents`` holds new values by file name. ``secrets`` lists all entries that are needed; any other entry of
+        the world is deleted, unless it is in ``keep``. The nodes read an entry again each time they use it.
         """
         needed = {item.file_name: item for item in (*secrets, *keep)}
-        for path in self.secrets_folder.glob("[!.]*"):
-            if path.name not in needed:
-                path.unlink(missing_ok=True)
+        _delete_secrets(self.secrets_folder, self._stored_secret_names(self.secrets_folder) - needed.keys())
+        self._store_secret_names(needed.keys())
         for name, data in contents.items():
             self.write(self.secrets_folder / name, data)
         return self.missing_secrets(secrets)
+
+    def claim_secrets(self, secrets: Iterable[SecretEntry]) -> None:
+        """Record that the files of these entries are the world's, so that they are deleted once it does not need them.
+
+        The user chooses the name of an entry, so an entry cannot be told from a copy of one without this record.
+        """
+        self._store_secret_names({item.file_name for item in secrets} | self._stored_secret_names(self.secrets_folder))
+
+    def _store_secret_names(self, names: Set[str]) -> None:
+        if names:
+            self._write_json(self.secrets_folder / _SECRET_NAMES_FILE, sorted(names))
+        else:
+            (self.secrets_folder / _SECRET_NAMES_FILE).unlink(missing_ok=True)
+
+    def _stored_secret_names(self, folder: Path) -> set[str]:
+        names = self.read(folder / _SECRET_NAMES_FILE, lambda data: {Path(name).name for name in json.loads(data)})
+        return names or set()
 
     def missing_secrets(self, secrets: Iterable[SecretEntry]) -> list[str]:
         """Return a message for each of these entries of Secrets that is not stored in the world directory."""
@@ -606,7 +633,7 @@ class WorldDir:
         for name, data in wanted.items():
             self.write(folder / name, data)
         self.write(folder / "active", f"{active}\n".encode())
-        for path in folder.glob("g*.pem"):
+        for path in list_own(folder, layout.KEY_FILE):
             if path.name not in wanted:
                 path.unlink()
 
@@ -616,7 +643,7 @@ class WorldDir:
             active = (self.node_folder(node_id) / "keys" / "active").read_text().strip()
         except OSError:
             return None
-        names = (path.name for path in sorted((self.folder / "keys").glob("*")))
+        names = (path.name for path in list_own(self.folder / "keys", ID_PATTERN))
         return next(
             (name for name in names if any(signer.key_id == active for signer in self.signers(name).values())), None
         )
@@ -627,7 +654,10 @@ class WorldDir:
         (folder / "config.json").unlink(missing_ok=True)
         self.save_internal_port(node_id, None)
         if delete_data:
-            shutil.rmtree(folder / "data", ignore_errors=True)
+            try:
+                delete_own(folder / "data", layout.DATA_FILES)
+            except OSError as error:
+                log.warning("failed to delete the data of node %s: %s", node_id, error)
 
     def _parse_signer(self, data: bytes, **names: str) -> Ed25519Signer:
         """Parse a PEM private key. Results are cached, because each reconcile reads the same key files many times."""
@@ -666,22 +696,27 @@ class WorldDir:
 
 
 _TRASH_DIR = ".deleted"
-_GENERATED_NAMES = re.compile(
-    r"access|deployments|keys|nodes|revocations|secrets|tokens|unsigned"
-    r"|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
-    r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
-    r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
-    r"(\.(unusable|[0-9a-f]+))?"
-)
-"""Matches the names that a supervisor creates in a world directory.
-
-Other names, such as ``keys-old``, are the user's.
-"""
-_OWN_NAMES = re.compile(rf"{_GENERATED_NAMES.pattern}|{re.escape(_TRASH_DIR)}|lock")
+_SECRET_NAMES_FILE = ".entries.json"  # noqa: S105 - a file name
 _NODE_CONFIG_FIELDS = frozenset(field.name for field in dataclasses.fields(NodeConfig))
 _PARSE_ERRORS = (ValueError, KeyError, TypeError, AttributeError, AgentWorldError)
 """The exceptions that parsing a damaged file can raise."""
 _PROGRESS_FIELDS = frozenset(field.name for field in dataclasses.fields(RotationProgress))
+
+
+def _is_expected(path: Path) -> bool:
+    """Return whether an entry may be in a world directory before its manifests are stored."""
+    is_own = path.name in (_TRASH_DIR, "lock") or re.fullmatch(layout.TOP_LEVEL_NAMES, path.name) is not None
+    return is_own or is_system_file(path)
+
+
+def _has_been_used(data_dir: Path) -> bool:
+    """Return whether a node has run on a data directory. After a reset, its ``log`` may still hold the user's files."""
+    return bool(list_own(data_dir / "log", r"lock|[0-9]+\.wal"))
+
+
+def _delete_secrets(folder: Path, names: Iterable[str]) -> None:
+    for name in names:
+        (folder / name).unlink(missing_ok=True)
 
 
 def _damaged_file_error(path: Path, error: Exception, remedy: str) -> InvalidField:
@@ -692,9 +727,8 @@ def last_port(folder: Path, world: str) -> int | None:
     """Return the port at which clients reach the world in ``folder``, or did in its last run; None if it never ran."""
     candidates = [(folder / _GATEWAY_FILE, "port")]
     # Earlier releases did not write gateway.json. They gave this port to the first gateway, or else to the first node.
-    configs = sorted(
-        (folder / "nodes").glob("*/config.json"), key=lambda path: path.parent.name != f"{world}-gateway-0"
-    )
+    configs = [path / "config.json" for path in layout.node_dirs(folder) if (path / "config.json").exists()]
+    configs.sort(key=lambda path: path.parent.name != f"{world}-gateway-0")
     if configs:
         candidates.append((configs[0], "http_port"))
     for path, field in candidates:

@@ -175,6 +175,17 @@ def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(
     assert sorted(path.name[0] for path in folder.iterdir()) == ["0", "2", "3"]
 
 
+def test_files_and_directories_of_the_user_are_neither_evicted_nor_an_obstacle(tmp_path: Path) -> None:
+    folder = tmp_path / "cache"
+    (folder / "notes").mkdir(parents=True)
+    (folder / ".keep").write_bytes(bytes(5000))
+    os.utime(folder / ".keep", (0, 0))
+    folder.chmod(0o755)
+    cache = MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=3500)
+    cache.put("0" * 64, bytes(1000))
+    assert (cache.get("0" * 64), (folder / "notes").exists(), (folder / ".keep").exists()) == (bytes(1000), True, True)
+
+
 def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path: Path) -> None:
     folder = tmp_path / "cache"
     MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)

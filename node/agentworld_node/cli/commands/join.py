@@ -27,6 +27,7 @@ from agentworld_node.cli.governance.local_party import Party, find_party_dir, op
 from agentworld_node.cli.options import Addresses, Data, Detach, OutputOption, Port
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
+from agentworld_node.supervisor.layout import data_dirs
 from agentworld_node.supervisor.lockfile import SupervisorLock
 from agentworld_node.supervisor.shared_genesis import open_genesis_exchange
 
@@ -138,7 +139,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
         if new != old:
             check_shared_genesis(new, world_id=old.world_id, pinned=invitation.genesis_hash)
             backup_dir = world_files.folder / f"replaced-genesis-{unix_ms()}"
-            set_aside_genesis_data(sorted(world_files.folder.glob("nodes/*/data")), backup_dir)
+            set_aside_genesis_data(data_dirs(world_files.folder), backup_dir)
             write_file(backup_dir / world_files.genesis_file.name, encode(old))
             write_file(world_files.genesis_file, encode(new))
             print_note(f"The genesis is now {invitation.genesis_hash}. The replaced files are in {backup_dir}.")

@@ -7,6 +7,7 @@ import logging.handlers
 from pathlib import Path
 
 from agentworld_node.storage.format_v1 import migration_notice, needs_migration
+from agentworld_node.supervisor.layout import data_dirs
 from agentworld_node.supervisor.lockfile import SupervisorLock
 from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.logs import LogFormatter
@@ -25,7 +26,7 @@ def log_to_file(path: Path) -> None:
 
 def migration_notices(world_dir: Path) -> list[str]:
     """Return a notice for each node whose data directory the next start will migrate."""
-    return [migration_notice(data) for data in sorted(world_dir.glob("nodes/*/data")) if needs_migration(data)]
+    return [migration_notice(data) for data in data_dirs(world_dir) if needs_migration(data)]
 
 
 def clear_world(world_dir: Path) -> list[str]:

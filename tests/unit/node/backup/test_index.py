@@ -200,3 +200,11 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
         await source.revocations()
     assert "1000" in caught.value.message
     assert str(caught.value) == text_snapshot
+
+
+async def test_copies_and_metadata_in_a_bucket_are_ignored(store: ObjectStore) -> None:
+    for folder in ("blocks", "keys"):
+        for name in ("000000000001.bak", "._000000000001", ".DS_Store"):
+            await store.put(f"{GENESIS}/{folder}/{name}", b"not ours")
+    source = bucket_source.BucketSource(store, GENESIS)
+    assert (await source.tip(), await source.sealed_keys()) == (None, [])

@@ -26,6 +26,7 @@ from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
+from tests.foreign_files import changed_files, scatter_foreign_files
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action
 from tests.unit.node.maintenance.data_dirs import files_below, fill, long_chain
@@ -100,6 +101,23 @@ async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
     with contextlib.closing(read_world(folder)) as world:
         assert world.snapshots() == snapshots
     assert {path.name for path in folder.iterdir()} <= {"log", "states", "votes.sqlite", "world.sqlite"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", NAMES)
+def test_a_migration_ignores_and_keeps_foreign_files(copied: Callable[[str], Path], name: str) -> None:
+    folder = copied(name)
+    height, genesis, own = (
+        max(logged(folder)),
+        genesis_of(folder),
+        [*folder.glob("blobs/**/*"), folder / "index.sqlite"],
+    )
+    own = [path for path in own if path.is_file()]
+    foreign = scatter_foreign_files(folder)
+    for _ in range(2):
+        with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
+            assert ledger.height == height
+    assert (changed_files(foreign), [path for path in own if path.exists()]) == ([], [])
 
 
 def test_votes_revocations_evidence_and_pins_are_migrated(copied: Callable[[str], Path]) -> None:

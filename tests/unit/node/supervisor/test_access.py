@@ -119,7 +119,7 @@ async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_not
     certificate = Authority().issue(from_day=-89, to_day=1)
     apply_secret(machine, "tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
     state = await machine.settle()
-    assert any("the certificate expires at" in note for note in state.notes)
+    assert any("the TLS certificate expires at" in note for note in state.notes)
     (tmp_path / "secrets" / "tls_tls.key").write_text("half a key")
     assert "last usable certificate is served" in (await machine.once()).access_problems[0]
     assert policy_of(machine).tls.chain == certificate.chain

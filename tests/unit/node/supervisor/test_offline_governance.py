@@ -123,12 +123,12 @@ async def test_a_supervisor_killed_at_any_write_loses_no_signature(
 async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path: Path) -> None:
     home = WorldDir(tmp_path)
     home.prepare()
-    home.save_unsigned({"a.cbor": b"1", "b.cbor": b"1"}, before={})
+    home.save_unsigned({"directory-2.cbor": b"1", "directory-3.cbor": b"1"}, before={})
     before = home.unsigned()
-    (tmp_path / "unsigned" / "a.cbor").write_bytes(b"signed")
-    (tmp_path / "unsigned" / "b.cbor").write_bytes(b"signed")
-    home.save_unsigned({"a.cbor": b"2"}, before=before)
-    assert home.unsigned() == {"a.cbor": b"signed", "b.cbor": b"signed"}
+    (tmp_path / "unsigned" / "directory-2.cbor").write_bytes(b"signed")
+    (tmp_path / "unsigned" / "directory-3.cbor").write_bytes(b"signed")
+    home.save_unsigned({"directory-2.cbor": b"2"}, before=before)
+    assert home.unsigned() == {"directory-2.cbor": b"signed", "directory-3.cbor": b"signed"}
 
 
 @pytest.mark.slow

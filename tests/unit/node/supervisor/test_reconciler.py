@@ -274,7 +274,7 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
     assert (pager.read_bytes(), pager.stat().st_mode & 0o777) == (b"sesame", 0o600)
     machine.edit(world(4, revocation=revocation("pager")))
     assert machine.home.save_secrets({}, machine.declared.world.spec.secrets) == []
-    assert [path.name for path in machine.home.secrets_folder.iterdir()] == ["pager_token"]
+    assert [path.name for path in machine.home.secrets_folder.glob("[!.]*")] == ["pager_token"]
 
 
 @pytest.mark.slow

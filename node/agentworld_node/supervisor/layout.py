@@ -1,0 +1,66 @@
+"""The names of all files that the product writes to a world directory, as regular expressions.
+
+``agentworld reset`` deletes exactly these, so a new kind of file must be added here.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from agentworld_client.util.own_files import list_own
+from agentworld_core.ids import HASH_PATTERN, ID_PATTERN, KEY_ID_PATTERN
+from agentworld_node.storage import format_v1
+
+KEY_FILE = r"g[0-9]+\.pem"
+REVOCATION_FILE = rf"{KEY_ID_PATTERN}\.cbor"
+DRAFT_FILE = rf"(genesis|(directory-[0-9]+|revocation-{KEY_ID_PATTERN})(-[0-9a-f]{{8}})?)\.cbor"
+BUILD_FILE = rf"{HASH_PATTERN}\.build"
+
+
+def written(names: str) -> str:
+    """Extend a pattern for file names to their temporary files, and to the names under which damaged ones are kept."""
+    return rf"(({names})(\.unusable)?|\.({names})\.[0-9a-f]{{8}})"
+
+
+DATA_FILES = (
+    r"((world|votes|alerts)\.sqlite(\.(new|rescued|checked))?|audit\.jsonl(\.new)?|pool\.(cbor|new))"
+    r"(\.(damaged|newer)-[0-9]+)?(-wal|-shm|-journal)?"
+    rf"|resume-voting|log/lock|states/([0-9]+|new)|native-modules/.*\.native|{format_v1.OWN_FILES}"
+)
+"""The paths in a node's data directory."""
+DEPLOYMENT_FILES = written(rf"record\.json|{BUILD_FILE}") + "|download/" + written(rf"{ID_PATTERN}\.(wasm|json)")
+"""The paths in the directory of one WorldModule."""
+ACCESS_FILES = "access/" + written(r"access\.json|tokens\.json|internal-key") + "|tokens/" + written(ID_PATTERN)
+
+TOP_LEVEL_NAMES = "|".join(
+    [
+        "access|deployments|keys|nodes|revocations|secrets|tokens|unsigned",
+        written(r"(genesis|directory|next-directory|renewal)\.cbor|share\.(json|([0-9.]+\.)?pem)"),
+        written(r"(supervisor|lease|reconcile|peers|settings|gateway|time)\.json"),
+        r"supervisor\.(log|out)(\.1)?|(lease|reconcile)\.json\.[0-9]{12}|\.(world\.json|links)\..+",
+    ]
+)
+WORLD_FILES = "|".join(
+    [
+        TOP_LEVEL_NAMES,
+        ACCESS_FILES,
+        rf"deployments/({ID_PATTERN}/({DEPLOYMENT_FILES})|{written('dev-origins[.]json')})",
+        f"keys/{ID_PATTERN}/" + written(rf"{KEY_FILE}|ring\.json|{ID_PATTERN}\.copy"),
+        f"nodes/{ID_PATTERN}/" + written(r"config\.json|internal\.json|identity\.pem|pid|log|log\.1"),
+        f"nodes/{ID_PATTERN}/keys/" + written(f"{KEY_FILE}|active"),
+        f"nodes/{ID_PATTERN}/data/({DATA_FILES})",
+        "revocations/" + written(REVOCATION_FILE),
+        "unsigned/" + written(DRAFT_FILE),
+    ]
+)
+"""The paths in a world directory, except for its manifests and the entries of Secrets, whose names the user chooses."""
+
+
+def node_dirs(world_dir: Path) -> list[Path]:
+    """Return the directories of a world's nodes, without copies such as ``aurora-0.bak``."""
+    return [path for path in list_own(world_dir / "nodes", ID_PATTERN) if path.is_dir()]
+
+
+def data_dirs(world_dir: Path) -> list[Path]:
+    """Return the data directories that a world's nodes have."""
+    return [path / "data" for path in node_dirs(world_dir) if (path / "data").is_dir()]
