@@ -229,7 +229,7 @@ class Shortcut:
         if isinstance(error, Refused):
             refusals.append(str(error))
         elif isinstance(error, _MissingField):
-            refusals.append(f"{kind} needs {error.args[0]}")
+            refusals.append(route.script.describe_missing(kind, error.args[0]))
         elif not refusals or not isinstance(error, Exception):
             self._sandbox.prepared = failure_of(route.resident, error)
             return False

@@ -185,6 +185,24 @@ def test_a_player_is_not_told_which_row_a_migration_has_reached(tmp_path, key):
     assert events_for(fork, "ada")[-1]["payload"]["reason"] == reason
 
 
+RANKING = """
+@on("pack.rank")
+def rank(state, action):
+    return [action.payload["first"], *(action.payload[name] for name in wolves)]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", [{}, {"native": True}, {"fast": True}], ids=["module", "native", "fast"])
+def test_a_refusal_names_a_missing_field_only_if_the_name_is_not_from_the_state(tmp_path, mode):
+    world = World(save(tmp_path, "pack", PACK + RANKING), **mode)
+    ada, bob = world.agents(["ada", "bob"])
+    bob.act("pack.bite")
+    receipts = world.step([ada.action("pack.rank"), ada.action("pack.rank", first=1)])
+    reasons = [receipt.message.removeprefix("pack refuses it: ") for receipt in receipts]
+    assert reasons == ["pack.rank needs first", "pack.rank needs another field"]
+
+
 @pytest.mark.parametrize(("kind", "payload"), [("object.update", {"data": 2}), ("object.delete", {})])
 def test_a_player_is_not_told_who_owns_an_object(vault, kind, payload):
     vault.agent("bob").act("object.create", object_id="dagger", data=1)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ast
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from agentworld_core.errors import InvalidField
@@ -32,6 +32,29 @@ def script_error(name: str, line: int, message: str, remedy: str) -> InvalidFiel
 def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call]]:
     """Yield each function that is decorated with ``@on(...)``, together with that decorator call."""
     return ((rule, call) for rule, decorator, call in _decorated_functions(tree) if decorator == "on")
+
+
+def find_public_fields(trees: Iterable[ast.AST]) -> tuple[str, ...] | None:
+    """Return the payload fields that a script's files read by a literal name, or None if the script sees no secrets."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
+    if not any(map(_may_involve_secrets, nodes)):
+        return None
+    fields = set()
+    for node in nodes:
+        match node:
+            case ast.Subscript(ast.Attribute(attr="payload") | ast.Name("payload"), ast.Constant(str(name))):
+                fields.add(name)
+    return tuple(sorted(fields))
+
+
+def _may_involve_secrets(node: ast.AST) -> bool:
+    """Return whether some code may declare a view or a private table, or read the table of another module."""
+    match node:
+        case ast.alias(name="view") | ast.Name("view") | ast.Attribute(attr="view") | ast.keyword(arg="private"):
+            return True
+        case ast.Call(func=ast.Name("rows") | ast.Attribute(attr="rows")):
+            return len(node.args) + len(node.keywords) > 1
+    return False
 
 
 def rules_triggered_by(tree: ast.AST, kind: str) -> list[ast.FunctionDef]:
