@@ -39,6 +39,8 @@ def delete_own(directory: Path, pattern: str, *, prefix: str = "") -> None:
     ``pattern`` is matched against ``prefix`` and the relative path of a file. A symbolic link counts as a file.
     """
     for path in list_own(directory, "(?s).*"):
+        if path.name == "lost+found":  # only root may read it
+            continue
         if path.is_dir() and not path.is_symlink():
             delete_own(path, pattern, prefix=f"{prefix}{path.name}/")
         elif re.fullmatch(pattern, prefix + path.name):

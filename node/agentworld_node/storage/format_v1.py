@@ -151,7 +151,7 @@ def install_guard(data_dir: Path, *, files: FileSystem) -> None:
         write_durably(
             files, path, crc32(header).to_bytes(_CRC_BYTES, "little") + header, temporary=path.with_suffix(".new")
         )
-    for old_file in [*data_dir.iterdir(), *(data_dir / LOG).iterdir()]:
+    for old_file in [*data_dir.glob("*"), *data_dir.glob(f"{LOG}/*")]:
         if old_file != path and re.fullmatch(OWN_FILES, old_file.relative_to(data_dir).as_posix()):
             try_remove(old_file, data_dir)
     for name in _V1_DIRECTORIES:

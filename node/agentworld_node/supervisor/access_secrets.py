@@ -10,14 +10,19 @@ therefore lock the world directory.
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Mapping
 
 from agentworld_control.access_tokens import SecretData, previous_entry
 from agentworld_core.access import MAX_PEM_CHARACTERS
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.delivery_spec import SecretEntry
+from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_node.supervisor.files import locked
 from agentworld_node.supervisor.world_dir import WorldDir
+
+log = logging.getLogger(__name__)
 
 
 def access_entries(spec: WorldSpec) -> list[SecretEntry]:
@@ -37,6 +42,19 @@ def save_access_secrets(world_dir: WorldDir, spec: WorldSpec, contents: Mapping[
         for entry in access_entries(spec):
             if entry.file_name in contents:
                 world_dir.write(world_dir.secrets_folder / entry.file_name, contents[entry.file_name])
+
+
+def claim_stored_secrets(world_dir: WorldDir) -> None:
+    """Record the entries that the stored manifests refer to as the world's own, which earlier releases did not do."""
+    try:
+        documents = [item for item in world_dir.manifests() if isinstance(item, dict) and item.get("kind") == "World"]
+        resources = list(map(parse_manifest, documents))
+    except AgentWorldError as error:
+        log.debug("keeping the stored secrets, because the stored manifests are unreadable: %s", error)
+        return
+    for resource in resources:
+        if isinstance(resource, World):
+            save_access_secrets(world_dir, resource.spec, {})
 
 
 def read_access_secrets(world_dir: WorldDir, spec: WorldSpec) -> dict[str, SecretData]:

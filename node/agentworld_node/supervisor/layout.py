@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 
 from agentworld_client.util.own_files import list_own
@@ -55,10 +57,34 @@ WORLD_FILES = "|".join(
 )
 """The paths in a world directory, except for its manifests and the entries of Secrets, whose names the user chooses."""
 
+_NAME_RECORDS = {"nodes": ("config.json", "node_id"), "keys": ("ring.json", "name")}
+"""The file and the field in which the directory of a node or a key records its name."""
+
 
 def node_dirs(world_dir: Path) -> list[Path]:
-    """Return the directories of a world's nodes, without copies such as ``aurora-0.bak``."""
-    return [path for path in list_own(world_dir / "nodes", ID_PATTERN) if path.is_dir()]
+    """Return the directories of a world's nodes, without copies such as ``aurora-0.bak`` or ``aurora-0-old``."""
+    return [path for path in list_own(world_dir / "nodes", ID_PATTERN) if path.is_dir() and not _is_copy(path)]
+
+
+def key_dirs(world_dir: Path) -> list[Path]:
+    """Return the directories of a world's keys, without copies."""
+    return [path for path in list_own(world_dir / "keys", ID_PATTERN) if path.is_dir() and not _is_copy(path)]
+
+
+def own_files(world_dir: Path) -> str:
+    """Return ``WORLD_FILES`` without the paths in the copies that this world directory has."""
+    folders = [path for parent in _NAME_RECORDS for path in list_own(world_dir / parent, ID_PATTERN)]
+    exclusions = "".join(f"(?!{re.escape(f'{path.parent.name}/{path.name}')}/)" for path in folders if _is_copy(path))
+    return f"{exclusions}({WORLD_FILES})"
+
+
+def _is_copy(folder: Path) -> bool:
+    """Return whether the directory of a node or a key was written under another name."""
+    file, field = _NAME_RECORDS[folder.parent.name]
+    try:
+        return bool(json.loads((folder / file).read_bytes())[field] != folder.name)
+    except (OSError, ValueError, KeyError, TypeError):  # the record is missing, damaged or from an earlier release
+        return False
 
 
 def data_dirs(world_dir: Path) -> list[Path]:

@@ -40,7 +40,7 @@ from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, 
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.revocations import plan_revocations
 from agentworld_core.planning.topology import Topology
-from agentworld_node.supervisor.access_secrets import save_access_secrets
+from agentworld_node.supervisor.access_secrets import claim_stored_secrets, save_access_secrets
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
@@ -162,6 +162,7 @@ class Supervisor:
             fleet.check_entry_port()
             if self._load_stored_state(manifests) is None:
                 self._modules.forget_undeclared()  # A lost manifest must not deactivate its module.
+            claim_stored_secrets(self._world_dir)
             self._world_dir.save_manifests(self._declared.manifests())
             await self._ensure_shared_genesis(self._declared.topology())
             save_access_secrets(self._world_dir, self._declared.world.spec, secrets or {})

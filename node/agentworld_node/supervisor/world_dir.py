@@ -142,14 +142,17 @@ class WorldDir:
         self._empty_trash()
         self._signer_cache.clear()
         preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, "lock")
-        return [path.name for path in sorted(self.folder.iterdir()) if path.name not in preserved]
+        left = [path for path in sorted(self.folder.iterdir()) if path.name not in preserved]
+        own_dirs = list_own(self.folder, layout.TOP_LEVEL_NAMES)
+        left = [entry for path in left for entry in (list_own(path, "(?s).*") if path in own_dirs else [path])]
+        return [path.relative_to(self.folder).as_posix() for path in left if not is_system_file(path)]
 
     def _empty_trash(self) -> None:
         """Delete our files in the trash directory, and move the user's files back to where they were."""
         trash_dir = self.folder / _TRASH_DIR
         _delete_secrets(trash_dir / "secrets", self._stored_secret_names(trash_dir / "secrets"))
         (trash_dir / "secrets" / _SECRET_NAMES_FILE).unlink(missing_ok=True)
-        delete_own(trash_dir, layout.WORLD_FILES)
+        delete_own(trash_dir, layout.own_files(trash_dir))
         if trash_dir.exists():
             for path in trash_dir.iterdir():
                 target = self.folder / path.name
@@ -457,7 +460,8 @@ class WorldDir:
         """Return the contents of a MembershipKey's ``ring.json``, or empty defaults if it is missing or damaged.
 
         ``asked`` maps each generation to the ``spec.generation`` for which it was created. ``ended`` holds the public
-        keys of the generations whose private keys were deleted or are held offline.
+        keys of the generations whose private keys were deleted or are held offline. ``name`` tells the directory from
+        a copy of it.
         """
 
         def read(text: bytes) -> dict[str, Any]:
@@ -470,7 +474,7 @@ class WorldDir:
             _ = [
                 (int(number), key_id_of(bytes.fromhex(public_key))) for number, public_key in metadata["ended"].items()
             ]
-            return metadata | {"progress": progress}
+            return metadata | {"progress": progress, "name": key}
 
         return self.read(self.folder / "keys" / key / "ring.json", read) or read(b"{}")
 
@@ -478,9 +482,8 @@ class WorldDir:
 
     def node_configs(self) -> list[NodeConfig]:
         """Return the stored configurations of all nodes, sorted by node ID."""
-        configs = {path.name: self.node_config(path.name) for path in layout.node_dirs(self.folder)}
-        # The configuration in a copy of a node's directory still has the original's ID.
-        return [config for name, config in configs.items() if config is not None and config.node_id == name]
+        configs = [self.node_config(path.name) for path in layout.node_dirs(self.folder)]
+        return [config for config in configs if config is not None]
 
     def node_config(self, node_id: str) -> NodeConfig | None:
         """Return the stored configuration of a node, or None if it is missing or damaged."""

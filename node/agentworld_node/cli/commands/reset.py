@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import typer
 
+from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.formats import print_line
@@ -17,6 +18,7 @@ from agentworld_node.cli.local.world_choice import choose_world
 from agentworld_node.cli.local_worlds import LocalWorld, local_world, project_of, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Data
 from agentworld_node.cli.output import errors
+from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.waiting import stop_world
 from agentworld_node.supervisor.world_dir import WorldDir
@@ -66,8 +68,8 @@ def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
 
 def _confirm(world: LocalWorld) -> None:
     """List the data that a reset deletes, and exit with an error unless the user confirms."""
-    key_count = len(list(world.folder.glob("keys/*/g*.pem")))
-    node_count = len(list(world.folder.glob("nodes/*/data")))
+    key_count = sum(len(list_own(folder, layout.KEY_FILE)) for folder in layout.key_dirs(world.folder))
+    node_count = len(layout.data_dirs(world.folder))
     errors.print(
         f"World {world.name} in {world.folder}{', which is running,' if world.running else ''} will be reset.\n"
         f"This permanently deletes its genesis, the blocks of its {node_count} nodes, and its {key_count} private keys,"

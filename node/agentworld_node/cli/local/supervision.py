@@ -7,6 +7,7 @@ import logging.handlers
 from pathlib import Path
 
 from agentworld_node.storage.format_v1 import migration_notice, needs_migration
+from agentworld_node.supervisor.access_secrets import claim_stored_secrets
 from agentworld_node.supervisor.layout import data_dirs
 from agentworld_node.supervisor.lockfile import SupervisorLock
 from agentworld_node.supervisor.world_dir import WorldDir
@@ -34,6 +35,7 @@ def clear_world(world_dir: Path) -> list[str]:
     lock = SupervisorLock(world_dir)
     lock.acquire()
     try:
+        claim_stored_secrets(WorldDir(world_dir))
         return WorldDir(world_dir).clear()
     finally:
         lock.release()

@@ -293,7 +293,8 @@ def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplo
     (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
     for _ in range(2):
         DataDir.open(legacy).close()
-    assert [record.levelname for record in caplog.records if record.funcName == "try_remove"].count("WARNING") == 1
+    assert [record.levelname for record in caplog.records if "cannot delete" in record.message] == ["WARNING"]
+    assert (legacy / "blobs" / "lost+found").is_dir()
 
 
 def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretEntry
+from agentworld_node.cli.local.supervision import clear_world
 from agentworld_node.cli.local.world_choice import TEMPLATE
 from agentworld_node.lease.file import FileLeaseStore
 from agentworld_node.supervisor.atomic_dir import create_dir_atomically
@@ -70,3 +71,23 @@ def test_metadata_of_macos_is_neither_a_manifest_nor_an_obstacle(tmp_path: Path)
     WorldDir(tmp_path).prepare()
     (tmp_path / "world.yaml").write_text(TEMPLATE.format(name="aurora"))
     assert len(read_manifests([tmp_path]).manifests) == 2
+
+
+def test_a_reset_keeps_copies_whose_names_are_valid_ids(tmp_path: Path) -> None:
+    home = released_world(tmp_path)
+    ring = home.ring("vault-0")
+    home.save_rotation("vault-0", ring.progress, ring.active_key_id)
+    for folder in ("keys", "nodes"):
+        shutil.copytree(home.folder / folder / "vault-0", home.folder / folder / "vault-0-old")
+    copies = {path: path.read_bytes() for path in home.folder.glob("*/vault-0-old/**/*") if path.is_file()}
+    assert {"keys/vault-0-old", "nodes/vault-0-old"} <= set(clear_world(home.folder))
+    assert changed_files(copies) == []
+    assert list(home.folder.glob("*/vault-0")) == []
+    assert home.genesis() is None
+
+
+def test_a_reset_deletes_the_secrets_of_a_world_that_only_an_earlier_release_has_run(tmp_path: Path) -> None:
+    home = released_world(tmp_path)
+    shutil.copy(home.secrets_folder / "audit-token_token", home.secrets_folder / "audit-token_old")
+    clear_world(home.folder)
+    assert [path.name for path in home.secrets_folder.iterdir()] == ["audit-token_old"]
