@@ -14,7 +14,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 
-from agentworld_client.util.certificates import check_keeps_intermediates, describe_certificate, parse_certificate
+from agentworld_client.util.certificates import check_chain_is_complete, describe_certificate, parse_certificate
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.secret_files import parse_token
 from agentworld_control import conditions as reasons
@@ -202,10 +202,16 @@ def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tup
         return keep_last(reasons.CERTIFICATE_UNUSABLE, problem)
     try:
         certificate = parse_certificate(data["tls.crt"], data["tls.key"])
-        check_keeps_intermediates(certificate.chain, last.chain)
     except InvalidField as error:
         return keep_last(reasons.CERTIFICATE_UNUSABLE, f"is unusable: {error}")
-    facts = describe_certificate(certificate.chain)
+    facts, previous_chain = describe_certificate(certificate.chain), last.chain
+    # Clients may have their own copies of the CA certificates, so a doubtful chain is better than no working one.
+    if facts.is_leaf_valid(now_ms) and not (last.chain and describe_certificate(last.chain).is_valid(now_ms)):
+        last = certificate
+    try:
+        check_chain_is_complete(certificate.chain, previous_chain)
+    except InvalidField as error:
+        return keep_last(reasons.CERTIFICATE_UNUSABLE, f"is unusable: {error}")
     if now_ms < facts.not_before_ms:
         problem = (
             f"has {facts.begins_last}, which is not valid before {timestamp(facts.not_before_ms)}. Check the clocks"

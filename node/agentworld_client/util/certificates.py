@@ -56,6 +56,16 @@ class CertificateFacts:
     fingerprint: str
     names: tuple[str, ...]
     works_in_browsers: bool
+    leaf_validity_ms: tuple[int, int]
+    """The period of the server's own certificate."""
+
+    def is_valid(self, now_ms: int) -> bool:
+        """Return whether all certificates that a client needs are valid at ``now_ms``."""
+        return self.not_before_ms <= now_ms < self.not_after_ms
+
+    def is_leaf_valid(self, now_ms: int) -> bool:
+        """Return whether the server's own certificate is valid at ``now_ms``."""
+        return self.leaf_validity_ms[0] <= now_ms < self.leaf_validity_ms[1]
 
     def problem(self, now_ms: int) -> tuple[str, str] | None:
         """Return a reason and a message if the certificate is not valid at ``now_ms`` or expires soon."""
@@ -82,26 +92,31 @@ def parse_certificate(chain: bytes, private_key: bytes) -> ServerCertificate:
     )
     describe_certificate(certificate.chain)
     server_context = create_server_context(certificate)
-    certificates = x509.load_pem_x509_certificates(certificate.chain.encode())
-    path = _find_path(certificates)
-    if len(path) == 1 < len(certificates) and _needs_issuer(path[0]):
-        raise _missing_issuer_error(path[0])
-    _try_handshake(server_context, anchor=path[-1])
+    _try_handshake(server_context, anchor=_find_path(x509.load_pem_x509_certificates(certificate.chain.encode()))[-1])
     return certificate
 
 
-def check_keeps_intermediates(chain: str, previous_chain: str) -> None:
-    """Raise InvalidField if a renewed chain lacks an intermediate that the previous one had, and that it still needs.
+def check_chain_is_complete(chain: str, previous_chain: str) -> None:
+    """Raise InvalidField if a chain seems to lack an intermediate. Its clients may still trust that issuer directly.
 
-    That happens if the Secret gets only the server's certificate instead of the full chain. A first chain cannot be
-    checked in this way, because its issuer may be a root that the clients trust.
+    The signs are a certificate that belongs to no issuer in the chain, and an issuer that only the previous chain had.
+    The latter happens if the Secret gets only the server's certificate instead of the full chain.
     """
-    last = _find_path(x509.load_pem_x509_certificates(chain.encode()))[-1]
+    certificates = x509.load_pem_x509_certificates(chain.encode())
+    path = _find_path(certificates)
+    if not _needs_issuer(path[-1]):
+        return
+    subjects = {certificate.subject for certificate in path}
+    # A former CA certificate that has expired is only a leftover.
+    strays = [item for item in certificates if item.subject not in subjects and _outlasts_start(item, path[0])]
     previous = x509.load_pem_x509_certificates(previous_chain.encode())[1:] if previous_chain else []
-    if _needs_issuer(last) and any(
-        _has_issued(issuer, last) and issuer.subject != issuer.issuer for issuer in previous
-    ):
-        raise _missing_issuer_error(last)
+    had_issuer = any(_has_issued(issuer, path[-1]) and issuer.subject != issuer.issuer for issuer in previous)
+    if had_issuer or strays:
+        raise _missing_issuer_error(path[-1])
+
+
+def _outlasts_start(certificate: x509.Certificate, leaf: x509.Certificate) -> bool:
+    return certificate.not_valid_after_utc > leaf.not_valid_before_utc
 
 
 def _missing_issuer_error(certificate: x509.Certificate) -> InvalidField:
@@ -216,6 +231,7 @@ def describe_certificate(chain: str) -> CertificateFacts:
         not_before_ms=_validity_ms(begins_last)[0],
         not_after_ms=_validity_ms(ends_first)[1],
         warn_from_ms=min(end - min(EXPIRY_WARNING_MS, (end - start) // 4) for start, end in map(_validity_ms, path)),
+        leaf_validity_ms=_validity_ms(leaf),
         begins_last=name_of(begins_last),
         ends_first=name_of(ends_first),
         fingerprint=leaf.fingerprint(hashes.SHA256()).hex(),
@@ -242,6 +258,9 @@ def create_server_context(certificate: ServerCertificate) -> ssl.SSLContext:
         if "MISMATCH" in reason or reason == "NO_CERTIFICATE_ASSIGNED":
             remedy = "provide the matching key, and put the server's own certificate first in tls.crt"
             raise InvalidField("does not belong to the certificate", field="tls.key", remedy=remedy) from None
+        if reason.startswith("CA_"):  # a weak signature or key in the chain
+            remedy = "have the certificates issued again, with SHA-256 and keys of at least 2048 bits"
+            raise InvalidField(f"is rejected by OpenSSL ({reason})", field="tls.crt", remedy=remedy) from None
         raise InvalidField(f"is rejected by OpenSSL ({reason})", field="tls.key", remedy=_KEY_TYPES) from None
     return context
 

@@ -246,13 +246,14 @@ def with_chain(certificate: ServerCertificate, *issuers: str) -> ServerCertifica
 def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate(store: Store) -> None:
     root = Authority()
     current, expired, future = Authority(root), Authority(root, to_day=-1), Authority(root, from_day=1)
-    good = with_chain(current.issue(), current.pem)
+    good, deep = with_chain(current.issue(), current.pem), Authority(Authority(root))
     for certificate, reason, cause in [
         (good, "AsExpected", ""),
         (with_chain(expired.issue(), expired.pem), "Expired", "CA certificate CN="),
         (with_chain(future.issue(), future.pem), "NotYetValid", "CA certificate CN="),
         (with_chain(Authority(root).issue(), current.pem), "CertificateUnusable", "lacks the CA certificate"),
         (current.issue(), "CertificateUnusable", "lacks the CA certificate"),
+        (with_chain(deep.issue(), deep.pem, root.pem), "CertificateUnusable", "lacks the CA certificate"),
         (root.issue(curve=ec.SECP256K1), "CertificateUnusable", "test connection"),
         (root.issue(usage=x509.OID_CLIENT_AUTH), "CertificateUnusable", "purpose"),
     ]:
@@ -260,6 +261,19 @@ def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate
         tls = store.apply(tls=True).policy.tls
         assert (tls.chain, store.reasons()[1]) == (good.chain, reason)
         assert cause in tls.problem
+
+
+def test_a_doubtful_chain_is_served_and_reported_if_there_is_no_working_certificate(store: Store) -> None:
+    """Clients may trust the issuer directly, or have a renewed copy of a CA certificate."""
+    root = Authority()
+    expired = Authority(root, to_day=-1)
+    for certificate, reason in [
+        (with_chain(expired.issue(), expired.pem), "Expired"),
+        (with_chain(root.issue(), Authority().pem), "CertificateUnusable"),
+    ]:
+        store.set_certificate(certificate)
+        for _ in range(2):
+            assert (store.apply(tls=True).policy.tls.chain, store.reasons()[1]) == (certificate.chain, reason)
 
 
 def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store: Store, monkeypatch) -> None:
