@@ -25,7 +25,8 @@ from agentworld_operator.modules import build_pod
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
 from agentworld_operator.plan.pod_state import BUILD_CONTAINER, phase_of
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.resources.objects import Object, digest_of, is_deleting, name_of
+from agentworld_operator.resources.module_records import MODULE_WORLD_LABEL
+from agentworld_operator.resources.objects import Object, digest_of, is_deleting, label, name_of
 from agentworld_operator.resources.status import milliseconds_of
 
 log = logging.getLogger(__name__)
@@ -110,9 +111,15 @@ class ModuleBuild:
             return Blocked(reason=reasons.BUILDING, message="waiting for other builds of this World to finish")
         # If a quota has no room for the record, fail now. Otherwise each result would be lost and built again.
         await self.store.update_record(self._module_id)
-        await self.context.kube.apply(build_pod.create_build_account(self.world))
+        shared_objects = [build_pod.create_build_account(self.world)]
         if self.world.spec.network.network_policy:
-            await self.context.kube.apply(build_pod.create_build_policy(self.world))
+            shared_objects.append(build_pod.create_build_policy(self.world))
+        for shared in shared_objects:
+            live = await self.context.kube.get(shared["kind"], self.world.metadata.namespace, name_of(shared))
+            if live is not None and label(live, MODULE_WORLD_LABEL) != self.world.name:
+                message = f"the build needs the name of the foreign {live['kind']} {name_of(live)}. Rename that object"
+                return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
+            await self.context.kube.apply(shared)
         metadata = module_metadata(self.world.metadata, name_of(desired), self._module_id)
         await self.store.ensure(files_config_map(metadata, self.files))
         await self.store.ensure(desired)

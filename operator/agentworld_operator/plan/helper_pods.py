@@ -14,7 +14,7 @@ from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.pod_base import NO_DATA_ANNOTATIONS
 from agentworld_operator.plan.pod_state import NODE_CONTAINER
-from agentworld_operator.resources.objects import Object
+from agentworld_operator.resources.objects import INSTANCE_LABEL, Object
 
 _NEVER_READY = {"conditionType": "agentworld.dev/serving"}
 """A readiness gate that nothing opens. Services and disruption budgets therefore never count a helper as available."""
@@ -73,13 +73,14 @@ def _annotations_of(pod: Object) -> dict[str, str]:
 
 
 def _evade(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> Mapping[str, str]:
-    """Return labels that a selector does not match, if changing one label of the user is enough for that.
+    """Return labels that a selector does not match, if changing one label is enough for that.
 
     Another value is preferred to the removal of the label, because most policies only require the key.
     """
     if not _matches(selector, labels):
         return labels
     keys = [key for key in sorted(labels) if not key.startswith(_OPERATOR_PREFIXES)]
+    keys += [INSTANCE_LABEL] if INSTANCE_LABEL in labels else []  # users select by it, but the operator does not
     candidates = [{**labels, key: "helper"} for key in keys]
     candidates += [{name: value for name, value in labels.items() if name != key} for key in keys]
     return next((candidate for candidate in candidates if not _matches(selector, candidate)), labels)

@@ -87,6 +87,16 @@ def test_helper_is_not_repelled_by_the_nodes_whose_labels_it_has(kind: str) -> N
     pod = helper(kind, template)
     assert [pod["metadata"]["labels"].get(key) for key in ("team", "app", "voter")] == ["sim", "helper", None]
     assert not {"affinity", "topologySpreadConstraints"} & pod["spec"].keys()
+    by_value["labelSelector"] = {"matchLabels": {"app.kubernetes.io/instance": "aurora"}}
+    assert helper(kind, template)["metadata"]["labels"]["app.kubernetes.io/instance"] == "helper"
+
+
+async def test_a_build_does_not_take_over_a_foreign_service_account(cluster: Cluster) -> None:  # noqa: F811
+    metadata = {"name": "aurora.build", "namespace": "default"}
+    cluster.kube.put({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata})
+    await cluster.once()
+    assert "ownerReferences" not in cluster.kube.read("ServiceAccount", "aurora.build")["metadata"]
+    assert "foreign ServiceAccount aurora.build" in str(cluster.harness.status("WorldModule", "town"))
 
 
 @pytest.mark.parametrize("kind", HELPERS)
