@@ -13,6 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local.apply_results import applied_answer
+from agentworld_node.cli.local.sharing import RENEW_LINKS
 from agentworld_node.cli.local.world_choice import (
     check_project,
     choose_from_manifests,
@@ -57,13 +58,19 @@ def apply(
             # stored only if the manifests are valid.
             await client.apply(choice.reading.manifests, dry_run=True, prune=prune)
             store_access_secrets(choice)
+        before = await client.world()
         applied = await client.apply(choice.reading.manifests, dry_run=dry_run, prune=prune)
         if dry_run:
             return applied
         notices = store_secrets(choice)
+        state = await (until_settled(client) if wait else client.world())
         if wait:
-            state = await until_settled(client)
             notices += state.describe_modules("Waiting")
+        if before.shared and not before.may_have_secrets:
+            if wait and state.may_have_secrets:
+                notices.append(f"the rules now have secrets, {RENEW_LINKS}")
+            elif not wait and state.modules:
+                notices.append(f"new rules may have secrets, {RENEW_LINKS}")
         return dataclasses.replace(applied, notices=(*applied.notices, *notices))
 
     files = filename or default_manifest_files()

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
+from agentworld_node.cli.dev.leftovers import find_other_modules
 from agentworld_node.cli.local_worlds import world_state_for_gateway
 from agentworld_node.supervisor.files import locked
 from agentworld_node.supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
@@ -53,11 +54,14 @@ class Origins:
         active = (await client.description())["modules"].get(module_id)
         if active is None:
             return ""
-        return self._describe_other_origin(self._file_of(active["wasm_hash"]), file)
-
-    def _describe_other_origin(self, origin: Path | None, file: Path) -> str:
+        origin = self._file_of(active["wasm_hash"])
         if origin is None:  # earlier releases recorded no origins
-            return "" if self._is_own_world else "a manifest or another command"
+            modules = await find_other_modules(client, ()) if self._is_own_world else ()
+            is_from_dev = any(module.from_dev for module in modules if module.module_id == module_id)
+            return "" if is_from_dev else "a manifest or another command"
+        return self._describe_other_file(origin, file)
+
+    def _describe_other_file(self, origin: Path, file: Path) -> str:
         has_moved = self._is_own_world and not origin.exists()
         return "" if origin == file.resolve() or has_moved else str(origin)
 

@@ -6,14 +6,10 @@ import asyncio
 from collections.abc import Sequence
 
 from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile
+from agentworld_node.cli.local.sharing import RENEW_LINKS
 from agentworld_node.cli.local_worlds import world_state_for_gateway
 from agentworld_node.cli.output import console
 from agentworld_node.cli.world_view import print_links
-
-_NEW_SECRETS = (
-    "the rules now have secrets, which the earlier link to play shows; to revoke it and get new links, run"
-    " `agentworld share --renew`"
-)
 
 
 async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, should_print: bool) -> None:
@@ -30,5 +26,5 @@ async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, sho
         if had_secrets is None and should_print:
             print_links(state.shared, has_secrets=has_secrets or state.may_have_secrets)
         elif state.shared and has_secrets and had_secrets is False:
-            console.print(_NEW_SECRETS, style="yellow", markup=False)
+            console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow", markup=False)
         had_secrets = has_secrets
