@@ -17,6 +17,8 @@ from types import ModuleType
 
 ALIASES = {
     "agentworld.modules:content_id": "agentworld_core.hashing:content_id",
+    "agentworld.world:read_module": "agentworld.modules:read_module",
+    "agentworld.world:read_scripts": "agentworld.modules:read_scripts",
     "agentworld_client.agent:SHORTEST_PAUSE": "agentworld_client.gateway:SHORTEST_PAUSE",
     "agentworld_client.agent_keys:user_folder": "agentworld_client.util.files:user_data_dir",
     "agentworld_client.archive": "agentworld_client.audit.archive",

@@ -64,6 +64,8 @@ def _describe_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
         if any(kind_matches(pattern, kind) for pattern in kinds) and kind not in GOVERNANCE_FIELDS
     }
     actions |= {kind: {"type": "object"} for kind in sorted(kinds) if kind not in actions}
+    # Clients take the last entry that matches a kind, so patterns come first. The rest keeps the author's order.
+    actions = {kind: actions[kind] for kind in sorted(actions) if kind.endswith("*")} | actions
     return {
         **declared,
         "version": module.version,

@@ -163,10 +163,13 @@ def visible_description(description: Mapping[str, Any]) -> dict[str, Any]:
 def hidden_parts(module: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the parts of a module's data that players do not see, given its description: state, rows and events.
 
-    The description does not tell recipients from other values of an event's field ``to``, so events may be listed
-    although they are all public.
+    The description does not tell recipients from other values of an event's field ``to``, and lacks computed kinds and
+    fields. Events may therefore be listed although they are all public.
     """
-    has_recipients = any("to" in schema.get("properties", ()) for schema in module["events"].values())
+    has_recipients = module.get("more_events") or any(
+        "to" in schema.get("properties", ()) or schema.get("additionalProperties")
+        for schema in module["events"].values()
+    )
     parts = {"state": module.get("view"), "rows": module.get("private_rows"), "events": has_recipients}
     return tuple(part for part, is_hidden in parts.items() if is_hidden)
 

@@ -102,7 +102,6 @@ HARMLESS = (
     "manifest at {len(self.changes.patch)}",
     "will be reset.",  # a confirmation prompt
     "which one party cannot reset",
-    "cannot reset the world at",
     "List, replay and delete",  # the help of `dead-letters`
     "the dead letters to delete must be selected",
     "global variables are reset",
@@ -112,7 +111,10 @@ HARMLESS = (
     "the world was reset during startup",
     "delete %s %s/%s",  # the operator's log
     "failed to delete the Secret of the removed token",  # the operator's log
-    "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
+    "cannot delete %s",  # a migration's log, about files that it has already copied
+    "failed to delete the data of node",  # the supervisor's log
+    "pass it to reset(seed=...)",  # a method of an environment
+    "because EKS adds the variables only when it admits a pod",  # deleting a pod leaves its volume
     "Kubernetes would delete them again",
     "docs/operations/managing-worlds.md for how to delete the old world",
     "delete the record that contains it",  # an unreadable deployment checkpoint; the module's data is in the ledger

@@ -29,7 +29,7 @@ def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) ->
     if schema.get("additionalProperties") is False:
         for name in payload:
             if name not in fields:
-                return f"{kind} has no {name}; it takes {', '.join(fields) or 'nothing'}"
+                return f"{kind} has no {name[:80]}; it takes {', '.join(fields) or 'nothing'}"
     for name in schema.get("required", ()):
         if name not in payload:
             return f"{kind} needs {name}; it takes {', '.join(fields)}"
@@ -85,9 +85,13 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
     if size < schema.get(min_keyword, size) or size > schema.get(max_keyword, size):
         return False
     item_schema = _item_schema(schema)
-    return not item_schema or all(
-        fits(item_schema, item) for item in (value if python_type is list else value.values())
-    )
+    if not item_schema:
+        return True
+    items = value if python_type is list else value.values()
+    item_type = item_schema.get("type")
+    if len(item_schema) == 1 and item_type in ("integer", "string", "boolean"):
+        return set(map(type, items)) <= {TYPES[item_type][0]}  # a call for each item would use up the fuel
+    return all(fits(item_schema, item) for item in items)
 
 
 def meaning(schema: Mapping[str, Any]) -> str:

@@ -30,6 +30,7 @@ from agentworld_node.api.connections import Turns
 from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.limits import ApiLimits, ConcurrencyLimit, client_key, in_decoder_thread
 from agentworld_node.api.requests import compressed_json_response
+from agentworld_node.ledger.failing_rules import VIEW, parse_failure
 from agentworld_node.node import Node
 
 log = logging.getLogger(__name__)
@@ -103,7 +104,7 @@ class PlayerReads:
                     )
                 self.node.ledger.failing_rules.record_view(self.node.ledger.chain.tree, agent_id, players.failures)
                 for module_id, failure in players.failures.items():
-                    self._warn(f"the view of module {module_id} failed for agent {agent_id}: {failure}")
+                    self._log_view_failure(module_id, agent_id, failure)
                 return await compressed_json_response(request, body)
 
     async def rows(self, agent_id: str, table: str, *, prefix: str, after: str, limit: int) -> bytes:
@@ -197,6 +198,13 @@ class PlayerReads:
             raise NotAvailable(
                 "the node failed to read the data; its log has the cause", remedy="try again, or use another node"
             ) from None
+
+    def _log_view_failure(self, module_id: str, agent_id: str, failure: str) -> None:
+        """Log the failure of a view. Its text can quote private state, so it appears only in the debug log."""
+        if not log.isEnabledFor(logging.DEBUG):
+            code, _, text = failure.partition(": ")
+            failure = f"{parse_failure(VIEW, code, text).describe()}; the log level debug shows the full error"
+        self._warn(f"the view of module {module_id} failed for agent {agent_id}: {failure}")
 
     def _warn(self, message: str) -> None:
         """Log a warning, unless there were many in the last minute. Players can cause them at will."""

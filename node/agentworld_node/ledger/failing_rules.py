@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, cast
 
+from agentworld_client.description import description_of
 from agentworld_client.status import ActiveModule, FailingRule
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.dataclass import dataclass
@@ -42,7 +43,7 @@ EXPIRY_MS = 3_600_000
 MAX_LOG_LINES = 32
 """The number of lines that one version of a module may log within ``EXPIRY_MS``."""
 _UNKNOWN_PERIOD_BEATS = 300
-"""The number of beats for which a single failure is reported. Only a second one reveals how often the rule runs."""
+"""The number of beats for which a single failure is reported if the module does not describe its intervals."""
 
 _PLACE = re.compile(r'File "[\w ./-]{1,100}", line \d{1,7}(?:, in \w{1,64})?(?=: |$)')
 _ERROR_TYPE = re.compile(r": (?!trap$)(\w{1,64})(?=:| \(|$)")
@@ -59,7 +60,7 @@ class Failure:
     time_ms: int
     subject: str = ""  #: the kind of the action or event, or the agent of a view; rules may build a kind from secrets
     beat: int = 0
-    period: int = 0  #: a multiple of the number of beats between two calls of the rule; 0 after only one failure
+    period: int = 0  #: a multiple of the number of beats between two calls of the rule; 0 if that is unknown
     has_recovered: bool = False
 
     @property
@@ -128,7 +129,7 @@ class FailingRules:
         if reports:
             self.totals.update(_payload_of(event)["module_id"] for event in reports)
             for failure, remedy in _find_failures(bundle, execution, reports):
-                self.add(failure, where=f"block {bundle.block.height}: ", remedy=remedy)
+                self.add(self._with_period(failure, execution), where=f"block {bundle.block.height}: ", remedy=remedy)
 
     def record_view(self, tree: Tree, agent_id: str, failures: Mapping[str, str]) -> None:
         """Record the result of an agent's views of a state. ``failures`` is ``PlayerState.failures``."""
@@ -164,6 +165,13 @@ class FailingRules:
         for failure in list(self._failures.values()):
             if failure.rule.trigger == BEAT and beat >= failure.next_beat:
                 self._mark_recovered(failure)
+
+    def _with_period(self, failure: Failure, execution: Execution) -> Failure:
+        """Add the period to the first failure of a beat rule. Later ones skip this, because it reads the code."""
+        if failure.rule.trigger != BEAT or failure.key in self._failures:
+            return failure
+        description = description_of(execution.chain.tree)["modules"].get(failure.module_id, {})
+        return dataclasses.replace(failure, period=period_at(failure.beat, description))
 
     def _drop_ended(self) -> None:
         """Forget the failures that are no longer reported. Those of beats stay, to reveal the period of their rule."""
@@ -210,6 +218,14 @@ class FailingRules:
             return False
         self._logged_ms[failure.key] = now_ms
         return True
+
+
+def period_at(beat: int, description: Mapping[str, Any]) -> int:
+    """Return a multiple of the intervals of a module's rules that run at a beat, or 0 if they are unknown."""
+    intervals = description.get("beat_intervals")
+    if not isinstance(intervals, list):  # the author of a compiled module can write anything
+        return 0
+    return math.lcm(*(beats for beats in intervals if type(beats) is int and beats > 0 and beat % beats == 0))
 
 
 def parse_failure(trigger: str, code: str, text: str) -> FailingRule:

@@ -11,19 +11,23 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld.world import RuleFailed, World
-from agentworld_client.description import description_of
+from agentworld_client.description import described_by, description_of
+from agentworld_client.errors import ActionNotTaken
 from agentworld_client.json_format import events_document, receipt_document
 from agentworld_client.visibility import (
     MAX_SCANNED_ENTRIES,
     PlayerState,
     audience_of,
+    hidden_parts,
     visible_description,
     visible_events,
     visible_receipt,
 )
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.world.events import _APPLY
+from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_node.cli.app import app
+from agentworld_sandbox.scripts import build_script
 
 GUIDE = (Path(__file__).parents[3] / "docs/guides/private-state.md").read_text(encoding="utf-8")
 HASH = re.compile("[0-9a-f]{64}")
@@ -409,3 +413,29 @@ def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monke
         assert world.view("ada", height=height).items() <= recomputed.items()
     assert recomputed["events"] == events_for(world, "ada")
     assert asyncio.run(names["play"](world.connect)) == {"bids": 3, "my_bid": None, "winner": "ada"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("call", "parts"),
+    [
+        ('emit("cards.dealt", card=1)', ()),
+        ('emit("cards.dealt", to=["ada"])', ("events",)),
+        ('emit("cards." + action.agent, to=["ada"])', ("events",)),
+        ('emit("cards.dealt", **action.payload)', ("events",)),
+    ],
+)
+def test_every_event_that_may_have_recipients_counts_as_a_secret(call, parts):
+    source = f'from agentworld import emit, on\n@on("cards.deal")\ndef deal(state, action):\n    {call}\n'
+    code, manifest = build_script("cards.py", source.encode())
+    assert hidden_parts(described_by([(parse_manifest(manifest), code)])["modules"]["cards"]) == parts
+
+
+@pytest.mark.slow
+def test_a_long_list_of_plain_items_is_checked_within_the_fuel(tmp_path):
+    rules = tmp_path / "sums.py"
+    rules.write_text('from agentworld import on\n@on("sums.add")\ndef add(state, action, ys: list[int]):\n    pass\n')
+    ada = World(rules, strict=True).agent("ada")
+    ada.act("sums.add", ys=[1] * 1000)
+    with pytest.raises(ActionNotTaken, match="ys must be a list, each a whole number"):
+        ada.act("sums.add", ys=[1] * 1000 + [True])

@@ -80,6 +80,7 @@ DOCUMENT: dict[str, Any] = {
             "version": "1.0.0",
             "since_height": 4,
             "failing_rules": [{"trigger": "beat", "code": "trap", "place": 'File "a.py", line 2', "error": "KeyError"}],
+            "hides": ["rows"],
         }
     ],
     "open_proposals": [{"number": 3, "state": "shadowed", "key_ids": ["ab" * 16]}],
@@ -177,6 +178,7 @@ STATUS = NodeStatus(
             version="1.0.0",
             since_height=4,
             failing_rules=(FailingRule(trigger="beat", code="trap", place='File "a.py", line 2', error="KeyError"),),
+            hides=("rows",),
         ),
     ),
     storage_state="ok",

@@ -13,10 +13,12 @@ import pytest
 
 from agentworld.modules import engine
 from agentworld_client.agent import ConnectedAgent
+from agentworld_client.description import described_by
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.status import FailingRule, NodeStatus
 from agentworld_control.modules.deploy import deploy_module
 from agentworld_core.messages import genesis_module
+from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_node.ledger import failing_rules
 from agentworld_node.ledger.failing_rules import ACTION, BEAT, EVENT, FailingRules, Failure
 from agentworld_node.supervisor.module_build import build_source
@@ -124,6 +126,7 @@ async def test_every_kind_of_failure_is_reported_until_its_rule_works_or_is_repl
     async with town.world.nodes["v0"].client() as client:
         await ConnectedAgent(client, agent("ada")).view()
         assert ("view", "trap", 'File "town.py", line 22, in see', "KeyError") in town.failing()
+        assert ("line 22, in see" in caplog.text, SECRET in caplog.text) == (True, False)
         monkeypatch.setattr(failing_rules, "QUIET_MS", 0)
         assert [await town.act("town.fix"), await town.act("town.divide", by=1)] == ["", ""]
         await ConnectedAgent(client, agent("ada")).view()
@@ -190,6 +193,20 @@ def test_a_failure_that_is_never_retried_expires(trigger: str) -> None:
     rules = FailingRules()
     rules.add(failure(trigger))
     assert not rules.current("a", "1@0", now_ms=failing_rules.EXPIRY_MS)
+
+
+@pytest.mark.slow
+def test_the_period_of_a_beat_rule_is_known_from_its_first_failure() -> None:
+    source = "from agentworld import every_beat\n" + "".join(
+        f"@every_beat({beats})\ndef rule_{beats}(state):\n    pass\n" for beats in (1, 7, 3600)
+    )
+    module = build_source({"town.py": source.encode()}, "town.py", {})
+    description = described_by([(parse_manifest(module.manifest), module.code)])["modules"]["town"]
+    assert [failing_rules.period_at(beat, description) for beat in (3600, 3605, 3607)] == [3600, 7, 1]
+    rules = FailingRules()
+    rules.add(failure(BEAT, beat=3600, period=3600))
+    rules.note_beat(7199)
+    assert rules.current("a", "1@0", now_ms=failing_rules.QUIET_MS)
 
 
 def test_a_rare_beat_rule_stays_reported_between_its_calls() -> None:
