@@ -57,7 +57,7 @@ async def test_model_discovers_tools_acts_and_reads_the_results(text_snapshot):
         tools = {tool.name: tool for tool in (await call.client.list_tools()).tools}
         assert [*tools] == [
             *("look", "wait", "read", "speak", "agent_move", "object_create", "object_update", "object_delete"),
-            *(f"town_{name}" for name in ("build", "buy", "sell", "tell", "work")),
+            *(f"town_{name}" for name in ("work", "sell", "buy", "build", "tell")),
         ]
         assert tools["town_sell"].input_schema["properties"]["price"]["maximum"] == 9999
         assert tools["town_sell"].description.startswith("Offers a piece")

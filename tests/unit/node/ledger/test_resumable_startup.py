@@ -253,7 +253,7 @@ def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
     monkeypatch.setattr(os, call, refuse)
     DataDir.open(legacy).close()
     assert contents_of(legacy) == expected
-    assert f"{name}: Device or resource busy" in caplog.text
+    assert ("blobs, which is a mount point" if call == "rmdir" else f"{name}: Device or resource busy") in caplog.text
 
 
 def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
