@@ -24,19 +24,19 @@ people, shown = rows("people"), rows("map")
 start({"chest": 0})
 
 
+@on("town.crown")
+def crown(town, action):
+    shown[action.actor] = {"color": "#ff0000"}
+    del shown["pond"]
+    emit("town.crowned", says="Long live the queen")
+
+
 @on("town.earn")
 def earn(town, action, gold: int):
     one = people.setdefault(action.actor, {"gold": 0, "news": "the gold is in the cellar " * 9})
     one["gold"] += gold - gold * TAX // 100
     town["chest"] += 1
     shown["pond"] = {"position": [20, 20], "size": [10, 10], "color": "blue"}
-
-
-@on("town.crown")
-def crown(town, action):
-    shown[action.actor] = {"color": "#ff0000"}
-    del shown["pond"]
-    emit("town.crowned", says="Long live the queen")
 """
 WRITTEN = """const written = (window.written = new Set());
 const write = CanvasRenderingContext2D.prototype.fillText;

@@ -111,10 +111,9 @@ class TestReading:
             await agent.register()
             views = [await agent.view() for _ in range(20)]
         assert views[0]["failed_views"] == ["bids"]
-        assert RESERVE not in json.dumps(views)
-        assert (
-            1 <= len(re.findall(f"view of module bids failed for agent unlucky.*{RESERVE}", node.log.read_text())) < 15
-        )
+        log = node.log.read_text()
+        assert RESERVE not in json.dumps(views) + log
+        assert 1 <= len(re.findall("view of module bids failed for agent unlucky.*ValueError", log)) < 15
 
     async def test_a_poll_for_events_skips_hidden_blocks(self, players):
         ada, bob = players

@@ -95,7 +95,7 @@ async def test_a_villager_learns_nothing_from_any_route(node):
     assert {path for _, path, _ in data} == {
         f"/v1/player/{name}" for name in ("world", "agent", "view", "rows", "events")
     }
-    assert f'{{"{villager}":"villager"}}' in repr(data).replace(" ", "")
+    assert json.loads(data["GET", "/v1/player/view", "{}"])["views"]["werewolf"]["my_role"] == "villager"
     # The other players are named in the list of the living, but never beside a role.
     assert not re.search(rf'"({"|".join(set(VILLAGE) - {villager})})": ?"', repr(data))
     assert '"werewolves"' not in repr(data)
