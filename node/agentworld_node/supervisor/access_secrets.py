@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from agentworld_control.access_tokens import SecretData, previous_entry
 from agentworld_core.access import MAX_PEM_CHARACTERS
@@ -47,8 +47,8 @@ def save_access_secrets(world_dir: WorldDir, spec: WorldSpec, contents: Mapping[
 def claim_stored_secrets(world_dir: WorldDir) -> None:
     """Record the entries that the stored manifests refer to as the world's own, which earlier releases did not do."""
     try:
-        documents = [item for item in world_dir.manifests() if isinstance(item, dict) and item.get("kind") == "World"]
-        resources = list(map(parse_manifest, documents))
+        stored: Sequence[object] = world_dir.manifests()  # a damaged file can hold anything
+        resources = [parse_manifest(item) for item in stored if isinstance(item, dict) and item.get("kind") == "World"]
     except AgentWorldError as error:
         log.debug("keeping the stored secrets, because the stored manifests are unreadable: %s", error)
         return
