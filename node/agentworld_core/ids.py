@@ -71,6 +71,11 @@ def check_id(value: object, *, field: str) -> str:
     return _require_valid(value, is_id(value), field, "is not an id", ID_GRAMMAR)
 
 
+def script_id(stem: str) -> str:
+    """Return the module id of a script whose file name has this stem. The caller must check it with ``is_id``."""
+    return re.sub(r"[ _.]+", "-", stem.lower()).strip("-")
+
+
 def id_like(text: str) -> str:
     """Convert a name to a valid id, such as "My Rules" to ``my-rules``. Return "" if no character is usable."""
     plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().lower()

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from agentworld_core.ids import is_id
+from agentworld_core.ids import is_id, script_id
 
 
 def choose_module_id(manifest: Mapping[str, Any], *, deployed: Collection[str] = ()) -> str:
@@ -22,6 +21,6 @@ def choose_module_id(manifest: Mapping[str, Any], *, deployed: Collection[str] =
     if spec.get("moduleId"):
         return str(spec["moduleId"])
     entry = str((spec.get("source") or {}).get("entry"))
-    script_id = re.sub(r"[ _.]+", "-", entry.removesuffix(".py").lower()).strip("-")
-    default = script_id if entry.endswith(".py") and is_id(script_id) else str(manifest["metadata"]["name"])
+    from_entry = script_id(entry.removesuffix(".py"))
+    default = from_entry if entry.endswith(".py") and is_id(from_entry) else str(manifest["metadata"]["name"])
     return min(deployed) if deployed and default not in deployed else default
