@@ -30,7 +30,7 @@ from agentworld_node.api.connections import Turns
 from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.limits import ApiLimits, ConcurrencyLimit, client_key, in_decoder_thread
 from agentworld_node.api.requests import compressed_json_response
-from agentworld_node.ledger.failing_rules import VIEW, parse_failure
+from agentworld_node.ledger.failing_rules import parse_view_failure
 from agentworld_node.node import Node
 
 log = logging.getLogger(__name__)
@@ -202,8 +202,7 @@ class PlayerReads:
     def _log_view_failure(self, module_id: str, agent_id: str, failure: str) -> None:
         """Log the failure of a view. Its text can quote private state, so it appears only in the debug log."""
         if not log.isEnabledFor(logging.DEBUG):
-            code, _, text = failure.partition(": ")
-            failure = f"{parse_failure(VIEW, code, text).describe()}; the log level debug shows the full error"
+            failure = f"{parse_view_failure(failure).describe()}; the log level debug shows the full error"
         self._warn(f"the view of module {module_id} failed for agent {agent_id}: {failure}")
 
     def _warn(self, message: str) -> None:

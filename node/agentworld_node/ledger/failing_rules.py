@@ -136,8 +136,7 @@ class FailingRules:
         self.note_successes(VIEW, (agent_id,))
         self.totals.update(failures.keys())
         for module_id, failure in failures.items():
-            code, _, text = failure.partition(": ")
-            activation, rule = _activation_of(_read_module(tree, module_id)), parse_failure(VIEW, code, text)
+            activation, rule = _activation_of(_read_module(tree, module_id)), parse_view_failure(failure)
             self._keep(
                 Failure(module_id=module_id, activation=activation, rule=rule, time_ms=unix_ms(), subject=agent_id)
             )
@@ -235,6 +234,12 @@ def parse_failure(trigger: str, code: str, text: str) -> FailingRule:
         return FailingRule(trigger=trigger, code=code)
     error = _ERROR_TYPE.match(text, place.end()) if code == "trap" else None
     return FailingRule(trigger=trigger, code=code, place=place[0], error=error[1] if error else "")
+
+
+def parse_view_failure(failure: str) -> FailingRule:
+    """Apply ``parse_failure`` to a value of ``PlayerState.failures``."""
+    code, _, text = failure.partition(": ")
+    return parse_failure(VIEW, code, text)
 
 
 def _find_failures(
