@@ -53,24 +53,24 @@ def apply(
 
     async def apply_manifests() -> ApplyResult:
         client = ControlClient(running_supervisor(choice.folder))
-        if choice.reading.secrets and not dry_run:
+        if dry_run:
+            return await client.apply(choice.reading.manifests, dry_run=True, prune=prune)
+        if choice.reading.secrets:
             # The Secrets come first, because the World would otherwise reject clients until they arrive. They are
             # stored only if the manifests are valid.
             await client.apply(choice.reading.manifests, dry_run=True, prune=prune)
             store_access_secrets(choice)
         before = await client.world()
-        applied = await client.apply(choice.reading.manifests, dry_run=dry_run, prune=prune)
-        if dry_run:
-            return applied
+        is_shared_openly = bool(before.shared) and not before.may_have_secrets
+        applied = await client.apply(choice.reading.manifests, dry_run=False, prune=prune)
         notices = store_secrets(choice)
-        state = await (until_settled(client) if wait else client.world())
         if wait:
+            state = await until_settled(client)
             notices += state.describe_modules("Waiting")
-        if before.shared and not before.may_have_secrets:
-            if wait and state.may_have_secrets:
+            if is_shared_openly and state.may_have_secrets:
                 notices.append(f"the rules now have secrets, {RENEW_LINKS}")
-            elif not wait and state.modules:
-                notices.append(f"new rules may have secrets, {RENEW_LINKS}")
+        elif is_shared_openly and (await client.world()).modules:
+            notices.append(f"new rules may have secrets, {RENEW_LINKS}")
         return dataclasses.replace(applied, notices=(*applied.notices, *notices))
 
     files = filename or default_manifest_files()
