@@ -44,6 +44,10 @@ ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
 """The header with which a proxy lowers the role of a request. It can never raise a role."""
 PLAYER_ROLE = "player_role"
 """The reason of the error that a client with the role Player gets from a route for readers."""
+OTHER_AGENT = "other_agent"
+"""The reason of the error for a client that names another agent than its player token does."""
+AGENT_BANNED = "agent_banned"
+"""The reason of the error for every request with the player token of a banned agent."""
 
 
 class Role(enum.Enum):
@@ -247,6 +251,21 @@ class Client:
     token_name: str = ""
     is_guest: bool = False
     """Whether a proxy has limited the role, as ``agentworld share`` does for the holders of its links."""
+    agent_id: str = ""
+    """The only agent that the client may act and read as. It is empty unless the client has a player token."""
+
+
+def other_agent_error(client: Client, agent_id: str) -> Unauthorized | None:
+    """Return the error for a client that may not act or read as this agent, or None if it may."""
+    if client.agent_id in ("", agent_id):
+        return None
+    return Unauthorized(
+        f"is not the agent of this token, which is valid only for {client.agent_id}",
+        field="agent",
+        value=agent_id,
+        remedy=f"use the ID {client.agent_id}, or leave the ID out",
+        reason=OTHER_AGENT,
+    )
 
 
 def parse_bearer_token(authorization: str) -> str | None:

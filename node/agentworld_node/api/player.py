@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Sequence
 
 from aiohttp import web
 
@@ -27,11 +26,9 @@ from agentworld_client.player_requests import (
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import visible_receipt
 from agentworld_core.access import Role
-from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, Unauthorized
+from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import check_hash
-from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import RETRY_AFTER_MS
-from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.api.connections import connection_of
 from agentworld_node.api.limits import MAX_HEIGHT
@@ -39,7 +36,6 @@ from agentworld_node.api.openapi import Operation
 from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.receipts import status_document
 from agentworld_node.api.requests import compressed_json_response, query_integer
-from agentworld_node.node import Node
 
 PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
 
@@ -117,28 +113,6 @@ async def receipt(request: web.Request) -> web.Response:
     action_id = check_hash(request.match_info["action_id"], field="action_id")
     async with reads.limits.large_response(request):
         return web.json_response(visible_receipt(status_document(await reads.receipt(requester, action_id))))
-
-
-async def screen_actions(node: Node, actions: Sequence[ActionEnvelope]) -> list[AgentWorldError | None]:
-    """Return the error with which each action of a player is refused before the gateway sees it, or None.
-
-    The gateway answers an action with a known id from its records, without verifying the signature. A player could use
-    that to test guesses of another agent's sealed move, and to read its receipt.
-    """
-    errors = await node.verifier.check_envelopes(actions)
-    return [error or _refuse_governance(action) for action, error in zip(actions, errors, strict=True)]
-
-
-def _refuse_governance(action: ActionEnvelope) -> Unauthorized | None:
-    """Return an error for a governance action. A proposal's dry run executes the author's code on the real state."""
-    if action.action_kind not in GOVERNANCE_FIELDS:
-        return None
-    return Unauthorized(
-        "is a governance action, which the role Player cannot submit",
-        field="action_kind",
-        value=action.action_kind,
-        remedy="use a token with the role Submit",
-    )
 
 
 def _verify(request: web.Request) -> Requester:

@@ -22,7 +22,7 @@ from aiohttp import web
 from agentworld_client.json_format import document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
 from agentworld_client.visibility import visible_receipt
-from agentworld_core.access import Role
+from agentworld_core.access import Client, Role
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.consensus.equivocation import evidence_id
@@ -78,7 +78,7 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.openapi import Operation, openapi_document
 from agentworld_node.api.page import page_file
 from agentworld_node.api.peers import peers_document, providers_document
-from agentworld_node.api.player import PLAYER_OPERATIONS, PLAYER_READS, screen_actions
+from agentworld_node.api.player import PLAYER_OPERATIONS, PLAYER_READS
 from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.receipts import result_document, status_document
 from agentworld_node.api.requests import (
@@ -94,6 +94,7 @@ from agentworld_node.api.requests import (
     query_flag,
     query_integer,
 )
+from agentworld_node.api.screening import screen_actions
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.api.subscribers import Subscribers
 from agentworld_node.api.tls import ProtocolSelector
@@ -200,8 +201,12 @@ async def submit(request: web.Request) -> web.Response:
     if node.time_control.is_enabled and not node.config.only_observes and not _are_governance_actions(node, actions):
         await node.time_control.wait_until_open()
     admitted, refused = rate_limiter.admit(client, actions)
-    is_player = connection.client is None or not connection.client.role.includes(Role.READ)
-    results = await (_submit_as_player if is_player else _submit_actions)(node, admitted, client)
+    identity = connection.client or Client(role=Role.PLAYER)
+    is_player = not identity.role.includes(Role.READ)
+    if is_player:
+        results = await _submit_as_player(node, admitted, client, identity)
+    else:
+        results = await _submit_actions(node, admitted, client)
     if wait == "committed":
         async with connection.while_connected():
             results = await node.gateway.wait_committed(results, seconds=timeout)
@@ -229,9 +234,11 @@ async def _submit_actions(node: Node, actions: Sequence[ActionEnvelope], source:
     return results
 
 
-async def _submit_as_player(node: Node, actions: Sequence[ActionEnvelope], source: str) -> list[SubmitResult]:
+async def _submit_as_player(
+    node: Node, actions: Sequence[ActionEnvelope], source: str, player: Client
+) -> list[SubmitResult]:
     """Submit the actions that pass ``screen_actions``, and return the results of all actions in their order."""
-    errors = await screen_actions(node, actions)
+    errors = await screen_actions(node, actions, player)
     passed = [action for action, error in zip(actions, errors, strict=True) if error is None]
     results = iter(await _submit_actions(node, passed, source))
     return [error or next(results) for error in errors]
