@@ -32,6 +32,8 @@ TOKEN_VARIABLE = "AGENTWORLD_TOKEN"  # noqa: S105 - the name of a variable
 TOKEN_FILE_VARIABLE = "AGENTWORLD_TOKEN_FILE"  # noqa: S105
 CA_FILE_VARIABLE = "AGENTWORLD_CA_FILE"
 
+MAX_TOKEN_CHARACTERS = 8000
+"""An identity provider's tokens can be long. Common HTTP servers accept a header line of 8 KiB."""
 RELOAD_SECONDS = 1.0
 PREVIOUS_TOKEN_SECONDS = 600.0
 """How long after a change of the token file the previous token is tried, if a gateway rejects the new one."""
@@ -44,10 +46,10 @@ def parse_pasted_token(text: str, *, field: str) -> str:
     text = text.removeprefix("\ufeff").strip()
     # A token may itself begin or end with a quote, so quotes are removed only in pairs.
     text = _without_quotes(_BEARER_PREFIX.sub("", _without_quotes(text)))
-    token = parse_token(text.encode()) if text.isascii() else None
+    token = parse_token(text.encode(), max_characters=MAX_TOKEN_CHARACTERS) if text.isascii() else None
     if token is None:
         raise InvalidField(
-            "is not a valid token: a token is one line of 16 to 1024 ASCII characters without spaces",
+            f"is not a valid token: a token is one line of 16 to {MAX_TOKEN_CHARACTERS} ASCII characters without spaces",
             field=field,
             remedy="copy the whole value of the entry `token` in the token's Secret, after decoding it from base64",
         )

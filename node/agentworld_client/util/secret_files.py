@@ -33,7 +33,7 @@ def parse_secret(data: bytes) -> str | None:
     return secret.decode() if _SECRET.fullmatch(secret) else None
 
 
-def parse_token(data: bytes) -> str | None:
+def parse_token(data: bytes, *, max_characters: int = 1024) -> str | None:
     """Return a gateway token like ``parse_secret``. A token that another system has issued may be shorter."""
     token = data.removeprefix(codecs.BOM_UTF8).strip()
-    return token.decode() if re.fullmatch(rb"[!-~]{16,1024}", token) else None
+    return token.decode() if len(token) <= max_characters and re.fullmatch(rb"[!-~]{16,}", token) else None

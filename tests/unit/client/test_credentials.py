@@ -43,7 +43,13 @@ def test_a_pasted_token_is_accepted(text: str, tmp_path: Path) -> None:
     assert chosen(token=text).token == chosen(token_file=tmp_path / "token").token == NEW
 
 
-@pytest.mark.parametrize("text", ["too-short", f"{NEW} {OLD}", f"{NEW}\n{OLD}", f"{NEW}é", "x" * 1025, "Bearer "])
+def test_a_player_token_may_be_long(tmp_path: Path) -> None:
+    token = "x" * 8000
+    (tmp_path / "token").write_text(token)
+    assert chosen(token=token).token == chosen(token_file=tmp_path / "token").token == token
+
+
+@pytest.mark.parametrize("text", ["too-short", f"{NEW} {OLD}", f"{NEW}\n{OLD}", f"{NEW}é", "x" * 8001, "Bearer "])
 def test_a_malformed_token_is_rejected_without_being_repeated(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AGENTWORLD_TOKEN", text)
     with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN: is not a valid token") as caught:
