@@ -6,22 +6,20 @@ therefore be cancelled at any point, and the next call continues. A call that ha
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
-from agentworld_client.agent import ConnectedAgent
-from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import commit_all, read_record
+from agentworld_client.governance import read_record
 from agentworld_client.proposal_diff import changes_for_clients
-from agentworld_client.submit import Agent
 from agentworld_control.conditions import DRIFTED
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision, parse_checkpoint
 from agentworld_control.modules.ledger import Target, read_ledger
-from agentworld_control.modules.plan import Action, Deployment, Helper, attempt_fingerprint, plan_deployment
+from agentworld_control.modules.plan import Deployment, plan_deployment
+from agentworld_control.proposals.plan import Action, attempt_fingerprint
+from agentworld_control.proposals.submit import Submitter
 from agentworld_core.errors import Busy
-from agentworld_core.hashing import content_id
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.state_records import APPLIED, ProposalRecord
 
@@ -30,8 +28,6 @@ DELETED = "its WorldModule was deleted"
 MAX_ROUNDS = 12
 MAX_CLIENT_CHANGES = 32
 _MAX_LINE_LENGTH = 256
-# These refusals mean that another signer was faster, or that the action was delayed. They say nothing about the module.
-_TRANSIENT_CODES = ("stale_base", "invalid_state", "already_exists", "expired", "nonce_used")
 
 Save = Callable[[str], Awaitable[object]]
 
@@ -81,16 +77,6 @@ async def deactivate_module(
     )
 
 
-def create_helpers(signer: Ed25519Signer, prefix: str) -> list[Helper]:
-    """Return the two agents of a governance key. The author of a proposal cannot approve it.
-
-    An agent ID belongs to the first key that registers it. The suffix can be computed only with the private key, so
-    that a player cannot block deployments by registering the ID first.
-    """
-    suffixes = [content_id(signer.sign(f"agentworld helper {prefix}{role}".encode()))[:8] for role in ("a", "b")]
-    return [Helper(f"{prefix}{signer.key_id[:8]}-{suffix}", signer.key_id) for suffix in suffixes]
-
-
 async def _converge(
     client: GatewayClient,
     target: Target,
@@ -102,8 +88,8 @@ async def _converge(
     save: Save | None,
     prefix: str,
 ) -> Deployment:
-    keys = {signer.key_id: signer for signer in signers}
-    helpers = [helper for key_id in sorted(keys) for helper in create_helpers(keys[key_id], prefix)]
+    submitter = Submitter(client, signers, prefix=prefix)
+    helpers = submitter.helpers
     checkpoint = await _load_checkpoint(client, stored, revision=revision)
     submitted: list[Sequence[Action]] = []
     for _ in range(MAX_ROUNDS):
@@ -125,14 +111,9 @@ async def _converge(
             return replace(plan.deployment, proposal=checkpoint.proposal, for_clients=for_clients, checkpoint=stored)
         submitted.append(plan.actions)
         checkpoint = replace(checkpoint, refused_attempt="", refusal_code="", refusal="")
-        try:
-            await _submit(client, plan.actions, keys=keys, world_id=view.world_id)
-        except ActionNotTaken as error:
-            if error.code not in _TRANSIENT_CODES:
-                fingerprint = attempt_fingerprint(view, plan.actions)
-                checkpoint = replace(
-                    checkpoint, refused_attempt=fingerprint, refusal_code=error.code, refusal=str(error)
-                )
+        if refusal := await submitter.submit(plan.actions, world_id=view.world_id):
+            attempt = attempt_fingerprint(view, plan.actions, view.preconditions)
+            checkpoint = replace(checkpoint, refused_attempt=attempt, refusal_code=refusal.code, refusal=str(refusal))
     raise Busy(f"other proposals kept interrupting the deployment of {target.module_id}", remedy="try again later")
 
 
@@ -146,16 +127,6 @@ async def _load_checkpoint(client: GatewayClient, stored: str, *, revision: str)
     was_applied = proposal is not None and (proposal.tick, proposal.state) == (previous.proposal_height, APPLIED)
     was_active = previous.active_since is not None or was_applied
     return Checkpoint(revision=revision, owns_module=previous.owns_module or was_active)
-
-
-async def _submit(
-    client: GatewayClient, actions: Sequence[Action], *, keys: Mapping[str, Ed25519Signer], world_id: str
-) -> None:
-    agents = {}
-    for helper in dict.fromkeys(action.helper for action in actions):
-        agents[helper] = Agent(keys[helper.key_id], world_id=world_id, actor_id=helper.agent_id)
-        await ConnectedAgent(client, agents[helper]).register()
-    await commit_all(client, [agents[action.helper].act(action.kind, action.payload) for action in actions])
 
 
 def _shorten(lines: list[str]) -> tuple[str, ...]:

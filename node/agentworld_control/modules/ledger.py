@@ -3,29 +3,22 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import build_changes, read_changes, read_proposal, read_record, read_value
+from agentworld_client.governance import build_changes, read_record, read_value
 from agentworld_client.module_versions import choose_version
 from agentworld_control.modules.build import BuiltModule
+from agentworld_control.proposals.ledger import GovernanceView, read_base, read_governance
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
-from agentworld_core.ledger.chain import governance_of
 from agentworld_core.world.modules.apply import Payload, split_artifact
-from agentworld_core.world.modules.governance import Governance
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.state_records import (
-    OPEN_STATES,
     ActiveRecord,
     ArtifactRecord,
     CapabilityRecord,
-    ManifestRecord,
     PreviousRecord,
-    ProposalCount,
     ProposalRecord,
 )
 from agentworld_core.world.state import RulesRecord
-
-MAX_SCANNED_PROPOSALS = 64
-"""The number of recent proposals that are searched. A forgotten open proposal must not slow down every later pass."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,38 +31,22 @@ class Target:
     only_if_owned: bool = False  #: whether to leave a module active that this deployment has never activated
 
 
-@dataclass(frozen=True)
-class Proposal:
-    """An open proposal with its change set."""
-
-    number: int
-    record: ProposalRecord
-    changes: dict[str, Value]
-
-
 @dataclass(frozen=True, kw_only=True)
-class LedgerView:
+class LedgerView(GovernanceView):
     """The state of one module in the ledger, compared with its target. An empty version means inactive."""
 
-    world_id: str
-    governance: Governance
-    base: str
     active_version: str
     switch_height: int  #: the height of the module's last activation or deactivation; 0 for the genesis
     desired_version: str
     changes: dict[str, Value]  #: the change set that reaches the target; empty if it is reached
     missing_pieces: list[Payload]
-    proposals: list[Proposal]  #: oldest first
-    open_count: int
     followed: ProposalRecord | None  #: the proposal that the checkpoint names, in any state
     preconditions: list[Value]  #: the records that can change the result of a dry run without changing ``base``
 
 
 async def read_ledger(client: GatewayClient, target: Target, *, followed: int) -> LedgerView | None:
     """Read the state of a module. Return None if a proposal was applied meanwhile, so that the parts may not match."""
-    world_manifest = await read_record(client, ManifestRecord)
-    # The latest directory may not be active yet, and the world would refuse its new keys.
-    directory = await client.directory((await client.status())["directory"]["epoch"])
+    governance = await read_governance(client)
     active = await read_record(client, ActiveRecord, target.module_id)
     previous = await read_record(client, PreviousRecord, target.module_id)
     module, version = target.module, ""
@@ -88,30 +65,14 @@ async def read_ledger(client: GatewayClient, target: Target, *, followed: int) -
             preconditions = [await read_value(client, key) for key in keys]
     elif active is not None:
         changes = {"deactivate": [{"module_id": target.module_id, "reason": target.reason}]}
-    count = await read_record(client, ProposalCount) or ProposalCount()
     view = LedgerView(
-        world_id=directory.world_id,
-        governance=governance_of(directory),
-        base=(world_manifest or ManifestRecord()).hash,
+        **vars(governance),
         active_version="" if active is None else active.version,
         switch_height=0 if previous is None else previous.tick,
         desired_version=version,
         changes=changes,
         missing_pieces=pieces,
-        proposals=await _read_open_proposals(client, count),
-        open_count=count.open,
         followed=await read_record(client, ProposalRecord, followed) if followed else None,
         preconditions=preconditions,
     )
-    return view if await read_record(client, ManifestRecord) == world_manifest else None
-
-
-async def _read_open_proposals(client: GatewayClient, count: ProposalCount) -> list[Proposal]:
-    proposals: list[Proposal] = []
-    for number in range(count.next - 1, 0, -1)[:MAX_SCANNED_PROPOSALS]:
-        if len(proposals) == count.open:
-            break
-        record = await read_proposal(client, number)
-        if record.state in OPEN_STATES and (changes := await read_changes(client, number)):
-            proposals.insert(0, Proposal(number, record, changes))
-    return proposals
+    return view if await read_base(client) == view.base else None

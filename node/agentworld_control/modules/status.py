@@ -7,24 +7,17 @@ from typing import Any
 
 from agentworld_client.status import ActiveModule
 from agentworld_control import conditions
-from agentworld_control.conditions import (
-    DEGRADED,
-    READY,
-    RECONCILING,
-    STALLED,
-    TRUE,
-    Condition,
-    false,
-    kstatus_conditions,
-    true,
-)
+from agentworld_control.conditions import DEGRADED, READY, TRUE, Condition, false, true
 from agentworld_control.modules.observed import ObservedModules, describe_failures
 from agentworld_control.modules.plan import Deployment
-from agentworld_core.dataclass import dataclass
+from agentworld_control.proposals.status import (
+    SUSPENDED_REASONS,
+    Blocked,
+    describe_commands,
+    describe_wait,
+    local_conditions,
+)
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
-
-SUSPENDED_REASONS = (conditions.HIBERNATED, conditions.PAUSED)
-"""The states without a Ready condition. The active code is unknown, but deployment tools would wait for it forever."""
 
 _REAPPLY = f"change the source, or set the annotation {REAPPLY_ANNOTATION} to a new value"
 _DEACTIVATE = "run `agentworld module deactivate {} --reason TEXT`, or recreate the WorldModule to keep the module"
@@ -34,15 +27,6 @@ _STALLED_MESSAGES = {
     conditions.DRY_RUN_FAILED: "the dry run of proposal {proposal} failed: {detail}; fix the cause or the source",
     conditions.DEPLOYMENT_REFUSED: "the world refused the change: {detail}; to retry, {reapply}",
 }
-
-
-@dataclass(frozen=True)
-class Blocked:
-    """The reason why a deployment cannot start. It is ``stalled`` if only an edit of the module can help."""
-
-    reason: str
-    message: str
-    stalled: bool = False
 
 
 def module_status(
@@ -59,18 +43,13 @@ def module_status(
     """Return the status of a local WorldModule that replaces ``previous``. They are equal if nothing has changed.
 
     ``source_hash`` identifies the desired source, and is shown once that source is active. ``download`` is a command
-    that fetches the built module, for holders of offline keys. A fault gets no grace period, because a user is waiting.
+    that fetches the built module, for holders of offline keys.
     """
     before = {row["type"]: row for row in previous.get("conditions") or ()}
     fields = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
     ready = ready_condition(outcome, download=download)
-    if ready.status == TRUE:
-        found = [ready, *kstatus_conditions()]
-    elif ready.reason in SUSPENDED_REASONS:
-        found = [false(RECONCILING, ready.reason, ready.message), false(STALLED)]
-    else:
-        is_stalled = outcome.stalled if isinstance(outcome, Blocked) else outcome.reason in _STALLED_MESSAGES
-        found = [ready, *kstatus_conditions(reconciling=ready, stalled=ready if is_stalled else None)]
+    is_stalled = outcome.stalled if isinstance(outcome, Blocked) else outcome.reason in _STALLED_MESSAGES
+    found = local_conditions(ready, is_stopped=ready.reason in SUSPENDED_REASONS, is_stalled=is_stalled)
     found += degraded_conditions(fields, previous, module_id=module_id, observed=observed)
     rows = conditions.serialize_conditions(found, before, now_ms=now_ms)
     return {"observedGeneration": generation, **fields, "conditions": rows}
@@ -148,13 +127,6 @@ def describe_deployment(state: Deployment, *, download: str = "") -> str:
     subject = f"proposal {state.proposal}" if state.proposal else "the change"
     if state.reason == conditions.DEPLOYING:
         return f"{subject} is in progress; {active}"
-    commands = [f"{command} --key KEY.pem" for command in state.commands]
-    if state.needs_download and download:
-        commands.insert(0, download)
-    run = f"with AGENTWORLD_GATEWAY set to the world's gateway: {' && '.join(commands)}"
     if state.reason == conditions.APPROVAL_PENDING:
-        return f"{subject} has passed its dry run; set spec.approval to Automatic, or run {run}"
-    if not state.needed_signatures:
-        return f"{subject} waits for a holder of a governance key, who runs {run}"
-    signers = f"{state.needed_signatures} of {', '.join(state.missing_signatures)}"
-    return f"{subject} still needs the signatures of {signers}; a key holder runs {run}"
+        return f"{subject} has passed its dry run; set spec.approval to Automatic, or run {describe_commands(state)}"
+    return describe_wait(subject, state, download=download if state.needs_download else "")

@@ -28,9 +28,10 @@ from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.observed import ObservedModules, find_undeclared, observe_modules
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked, module_status
-from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
+from agentworld_control.modules.status import module_status
 from agentworld_control.observed import ObservedWorld
+from agentworld_control.proposals.status import Blocked
+from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.module_spec import MANUAL

@@ -16,7 +16,7 @@ from agentworld_control.modules.build import (
     decode_build_output,
     encode_build_output,
 )
-from agentworld_control.modules.status import Blocked
+from agentworld_control.proposals.status import Blocked
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import World, WorldModule

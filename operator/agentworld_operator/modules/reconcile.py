@@ -21,8 +21,9 @@ from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked, describe_deployment
-from agentworld_control.modules.step import find_suspension, run_step, waiting_for_quorum
+from agentworld_control.modules.status import describe_deployment
+from agentworld_control.proposals.status import Blocked
+from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest

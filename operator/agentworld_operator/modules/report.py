@@ -10,13 +10,8 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition
 from agentworld_control.modules.observed import ObservedModules
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import (
-    SUSPENDED_REASONS,
-    Blocked,
-    degraded_conditions,
-    module_fields,
-    ready_condition,
-)
+from agentworld_control.modules.status import degraded_conditions, module_fields, ready_condition
+from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
 from agentworld_core.manifests.statuses import WorldModuleStatus
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import NORMAL, WARNING, EventRecord, condition_of

@@ -20,7 +20,9 @@ from agentworld_client.governance import Governor, commit_all, read_proposal, re
 from agentworld_control.modules import deploy
 from agentworld_control.modules.build import BuiltModule, download_files
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked, describe_deployment, module_status
+from agentworld_control.modules.status import describe_deployment, module_status
+from agentworld_control.proposals import submit
+from agentworld_control.proposals.status import Blocked
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import genesis_module
@@ -185,7 +187,7 @@ async def test_a_kill_after_each_action_repeats_nothing(world: World, monkeypatc
 
     await world.set_governance(*names, threshold=len(names))
     monkeypatch.setattr(apply, "MAX_PIECE_BYTES", len(CODE))
-    monkeypatch.setattr(deploy, "commit_all", commit_one)
+    monkeypatch.setattr(submit, "commit_all", commit_one)
     plane = ControlPlane(world, names)
     for module, calls in ((FIRST, 6), (SECOND, 6), (FIRST, 4), (None, 4)):
         for _ in range(calls):
@@ -292,7 +294,7 @@ async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world: 
 
 async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World, tmp_path) -> None:
     author = agent("gov")
-    author.actor_id = deploy.create_helpers(author.signer, DEV_AGENT_PREFIX)[0].agent_id
+    author.actor_id = submit.create_helpers(author.signer, DEV_AGENT_PREFIX)[0].agent_id
     session = DevSession(
         world.client, world.node.url, [author], Output.json, origins=Origins(tmp_path, world.node.url, is_named=True)
     )

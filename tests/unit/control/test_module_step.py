@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from agentworld_control.modules.step import find_suspension, run_step
+from agentworld_control.proposals.step import find_suspension, run_step
 from agentworld_core.manifests.resources import parse_manifest
 from tests.unit.core.manifests.samples import manifest
 

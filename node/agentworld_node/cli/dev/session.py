@@ -28,8 +28,9 @@ from agentworld_client.submit import Agent
 from agentworld_client.visibility import hidden_parts
 from agentworld_control import conditions
 from agentworld_control.modules.build import BuiltModule
-from agentworld_control.modules.deploy import create_helpers, deactivate_module, deploy_module
+from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.plan import Deployment
+from agentworld_control.proposals.submit import create_helpers
 from agentworld_core.errors import (
     AgentWorldError,
     Busy,

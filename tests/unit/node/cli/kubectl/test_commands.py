@@ -17,7 +17,8 @@ from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_client.util.clock import lease_time
-from agentworld_control.modules.status import Blocked, module_status
+from agentworld_control.modules.status import module_status
+from agentworld_control.proposals.status import Blocked
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes

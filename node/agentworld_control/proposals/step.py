@@ -1,21 +1,23 @@
-"""The checks around one deployment step of a WorldModule, for the operator and the supervisor."""
+"""The checks around one step of a WorldModule or of AgentKeys on the ledger, for the operator and the supervisor."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from typing import TypeVar
 
 from agentworld_control import conditions as reasons
-from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import Blocked
+from agentworld_control.proposals.status import Blocked
 from agentworld_core.manifests.resources import World
 
 STEP_TIMEOUT_SECONDS = 60.0
-"""The time limit for one module's turn on the ledger. The next turn continues where it stopped."""
+"""The time limit for one turn on the ledger. The next turn continues where it stopped."""
+
+_T = TypeVar("_T")
 
 
 def find_suspension(world: World) -> Blocked | None:
-    """Return the reason why a paused or hibernated World's modules must be left as they are, or None."""
+    """Return the reason why a paused or hibernated World's ledger must be left as it is, or None."""
     if world.spec.paused:
         reason, field = reasons.PAUSED, "paused"
     elif world.spec.hibernated:
@@ -26,12 +28,12 @@ def find_suspension(world: World) -> Blocked | None:
 
 
 def waiting_for_quorum(world: World) -> Blocked:
-    """Return the state of a module whose World cannot commit blocks at the moment."""
+    """Return the state of a change whose World cannot commit blocks at the moment."""
     return Blocked(reasons.WORLD_NOT_READY, f"waiting for a quorum of World {world.name}; see its conditions")
 
 
-async def run_step(step: Awaitable[Deployment], world: World) -> Deployment | Blocked:
-    """Await ``deploy_module`` or ``deactivate_module``, and cancel it if the World does not commit in time."""
+async def run_step(step: Awaitable[_T], world: World) -> _T | Blocked:
+    """Await a step such as ``deploy_module``, and cancel it if the World does not commit in time."""
     try:
         async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
             return await step
