@@ -17,7 +17,7 @@ from agentworld_core.codec import decode_value
 from agentworld_core.hashing import EMPTY_HASH, content_id
 from agentworld_core.ledger.genesis import genesis_state
 from agentworld_core.messages import DirectoryChange, WorldEvent
-from agentworld_core.world import state
+from agentworld_core.world import agent_keys, state
 from agentworld_core.world.errors import REFUSALS
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.kernel import StepInput, step
@@ -25,20 +25,28 @@ from agentworld_core.world.modules import state_records
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.tree import Tree
 from reference.markdown import table
-from tests.unit.core.world.agents import signer
+from tests.unit.core.world.agents import WORLD, signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, a_receipt, manifest
 from wirespec.samples import genesis
 
 EVENT_DESCRIPTIONS = {
     "agent.registered": (
-        "An agent has registered, and its ID is permanently bound to this key. `helper` is present only for a "
+        "An agent has registered, and its ID is bound to this key. `helper` is present only for a "
         "[helper](../concepts/glossary.md#rules-and-governance)."
     ),
     "agent.moved": "An agent has moved to another position.",
-    "agent.left": "An agent has left the world. If a rule removed it, the event also has `module_id` and `reason`.",
+    "agent.left": (
+        "An agent has left the world. If a rule removed it, the event also has `module_id` and `reason`. After a ban, "
+        "`reason` is `banned`."
+    ),
+    "agent.key_changed": (
+        "An agent's key was replaced `by` the `agent` or by `governance`, in which case `proposal` is present. `new` "
+        "is null for a ban, and `old` is null for an ID that was free or banned."
+    ),
     "object.created": "An agent has created an object.",
     "object.updated": "The owner of an object has updated its data.",
-    "object.deleted": "The owner of an object has deleted it.",
+    "object.deleted": "The owner of an object has deleted it, or has been banned.",
+    "object.swept": "The objects up to `after` were checked for a banned `owner`. `done` is true after the last one.",
     "message.sent": (
         "A message was added to the mailbox of `to`, with the number `sequence`. If the mailbox then has more than "
         "256 messages, the oldest is dropped."
@@ -107,7 +115,7 @@ _MIN_ABBREVIATED_LENGTH = 32
 def sections() -> dict[str, str]:
     """Return the Markdown of each generated section by section name."""
     state_examples, event_examples = _run_scenario()
-    key_rows = [*_key_rows(state, state_examples), *_key_rows(state_records, state_examples)]
+    key_rows = [row for module in (state, agent_keys, state_records) for row in _key_rows(module, state_examples)]
     return {
         "events": table(("Kind", "Description", "Example payload"), _event_rows(event_examples)),
         "keys": table(("Key", "Fields", "Description"), key_rows),
@@ -182,6 +190,7 @@ def _run_scenario() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
 
     _run_agent_actions(do)
     _run_module_lifecycle(world, do)
+    _run_ban(world, do)
     change = DirectoryChange(epoch=2, directory_hash="d" * 64, effective_height=world.height + 3)
     step_input = StepInput(
         height=world.height + 1,
@@ -230,6 +239,8 @@ def _run_agent_actions(do: Any) -> None:
     do("ada", "object.delete", object_id="box")
     do("eve", "agent.register", position=[0, 0])
     do("eve", "agent.leave")
+    rekey = agent_keys.rekey_payload(WORLD, "eve", old_public_key=signer("eve").public_key, new_signer=signer("eve-2"))
+    do("eve", "agent.rekey", **rekey)
 
 
 def _run_module_lifecycle(world: GovernedWorld, do: Any) -> None:
@@ -270,6 +281,14 @@ def _run_module_lifecycle(world: GovernedWorld, do: Any) -> None:
     code = b"nobody needs this"
     world.put(code)
     do(AUTHOR, "artifact.remove", artifact=content_id(code))
+
+
+def _run_ban(world: GovernedWorld, do: Any) -> None:
+    """Ban an agent, and run the block that deletes its objects."""
+    number = world.propose({"agent_keys": {"bob": None}})
+    for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve"), (AUTHOR, "apply")):
+        do(actor, f"proposal.{kind}", proposal=number)
+    world.step()
 
 
 def _toll(call_input: dict[str, Any]) -> Any:

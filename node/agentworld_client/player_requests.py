@@ -17,7 +17,10 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.ids import check_id
 from agentworld_core.signing import Ed25519Signer, Signer, key_id_of, verify_bytes
-from agentworld_core.world.state import AgentCount, AgentRecord, LeftRecord, NonceWindow, read_rules, start_positions
+from agentworld_core.world.actions import banned_error
+from agentworld_core.world.agent_keys import WRONG_KEY as WRONG_KEY  # noqa: PLC0414 - clients import it from here
+from agentworld_core.world.agent_keys import read_registration
+from agentworld_core.world.state import AgentCount, LeftRecord, NonceWindow, read_rules, start_positions
 from agentworld_core.world.tree import Tree
 
 AGENT_HEADER, KEY_HEADER = "Agentworld-Agent", "Agentworld-Key"
@@ -26,8 +29,6 @@ SIGNATURE_HEADERS = (AGENT_HEADER, KEY_HEADER, TIME_HEADER, SIGNATURE_HEADER)
 MAX_SIGNATURE_AGE_MS = 300_000
 SIGNATURE_EXPIRED = "signature_expired"
 """The reason of the error for a request whose time is too far from the gateway's."""
-WRONG_KEY = "wrong_key"
-"""The reason of the error for a request whose key does not own the agent id."""
 MAX_POLL_SECONDS = 30
 DEFAULT_ROWS, MAX_ROWS = 100, 1000
 MAX_PAGE_BLOCKS = 256
@@ -110,26 +111,32 @@ def verify_request(
 
 
 def check_key(tree: Tree, requester: Requester) -> None:
-    """Raise NotFound if the requester's id has never been registered, and Unauthorized if another key owns it."""
+    """Raise NotFound if the requester's id is unregistered, and Unauthorized if it is banned or has another key."""
     if _registration_status(tree, requester) == "unregistered":
         raise NotFound("is not registered", field="agent", value=requester.agent_id, remedy="register the agent first")
 
 
 def _registration_status(tree: Tree, requester: Requester) -> str:
-    """Return ``active``, ``left`` or ``unregistered``. Raises Unauthorized if another key owns the id."""
-    agent = AgentRecord.read(tree, requester.agent_id)
-    record = agent or LeftRecord.read(tree, requester.agent_id)
+    """Return ``active``, ``left`` or ``unregistered``. Raises Unauthorized if the id is banned or has another key."""
+    record = read_registration(tree, requester.agent_id)
     if record is None:
         return "unregistered"
+    if isinstance(record, LeftRecord) and record.is_banned:
+        raise banned_error(requester.agent_id)
     if record.public_key != requester.public_key:
         raise Unauthorized(
             "is registered with a different key",
             field="agent",
             value=requester.agent_id,
-            remedy="use the key that registered this agent, or choose a different ID",
+            remedy=(
+                "use the agent's current key, or ask the world's administrator to assign your public key "
+                f"{requester.public_key.hex()} to it with an AgentKey resource"
+            ),
             reason=WRONG_KEY,
         )
-    return "left" if agent is None else "active"
+    if not isinstance(record, LeftRecord):
+        return "active"
+    return "left" if record.has_registered else "unregistered"
 
 
 def record_document(tree: Tree, requester: Requester, *, height: int, description: Mapping[str, Any]) -> dict[str, Any]:

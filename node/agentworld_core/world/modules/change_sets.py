@@ -6,13 +6,14 @@ Actions, events and commands call the dry run a "shadow".
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import field, fields, replace
 from typing import TypeVar
 
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.world.agent_keys import Assignment, assignment_error, assignment_warning, parse_assignments
 from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, read_artifact
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit, limit_of
 from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
@@ -43,12 +44,13 @@ from agentworld_core.world.modules.state_records import (
     manifest_hash,
     read_manifest,
 )
-from agentworld_core.world.state import BOUNDED_STATE, METERED_WORK, ROWS, StateDraft
+from agentworld_core.world.state import AGENT_KEYS, BOUNDED_STATE, MAX_PROTOCOL_VERSION, METERED_WORK, ROWS, StateDraft
 from agentworld_core.world.tree import Tree
 
 MAX_MODULES = 16
 MAX_REASON = 256
 _LISTS = ("register", "upgrade", "activate", "deactivate", "rollback")
+_AGENT_KEYS = "agent_keys"
 _ADMINISTRATORS = "administrators"
 
 
@@ -94,6 +96,7 @@ class ChangeSet:
     activate: tuple[Activation, ...]
     deactivate: tuple[Withdrawal, ...]
     rollback: tuple[Withdrawal, ...]
+    agent_keys: tuple[Assignment, ...]
     patch: tuple[Operation, ...]
     new_version: int | None
     document: dict[str, Value]  #: the document that was parsed
@@ -109,13 +112,13 @@ class ChangeSet:
         return version, apply_patch(manifest.content, self.patch, "changes.patch")
 
     def hash_after(self, manifest: ManifestRecord) -> str:
-        """Return the hash that identifies the proposed result: the patched manifest together with the module changes.
+        """Return the hash that identifies the proposed result: the patched manifest together with the other changes.
 
-        If the proposal changes no modules, this equals the hash of the manifest after the proposal is applied.
+        If the proposal changes no modules or keys, this equals the hash of the manifest after the proposal is applied.
         """
         version, content = self.content_after(manifest)
-        modules = {name: self.document[name] for name in _LISTS if self.document.get(name)}
-        return manifest_hash(version, {**content, RESERVED_KEY: modules} if modules else content)
+        others = {name: self.document[name] for name in (*_LISTS, _AGENT_KEYS) if self.document.get(name)}
+        return manifest_hash(version, {**content, RESERVED_KEY: others} if others else content)
 
 
 def administrators(content: Content) -> list[Value]:
@@ -137,12 +140,24 @@ def without_administrators(tree: Tree) -> Tree:
     return draft.tree()
 
 
-def parse_changes(value: Value) -> ChangeSet:
-    """Parse a change set. Raises InvalidField with the path of the invalid field.
+def parse_changes(value: Value, *, rules: int = MAX_PROTOCOL_VERSION) -> ChangeSet:
+    """Parse a change set for the protocol version ``rules``. Raises InvalidField with the path of the invalid field.
 
     Module manifests only have to be maps with a module id and a version here. ``DryRun`` validates the rest.
     """
-    document = expect_map(value, "changes", required=(), optional=(*_LISTS, "patch", "new_version"))
+    known = [*_LISTS, "patch", "new_version"]
+    if rules >= AGENT_KEYS:
+        known.append(_AGENT_KEYS)
+    try:
+        document = expect_map(value, "changes", required=(), optional=known)
+    except InvalidField as error:
+        if error.field != f"changes.{_AGENT_KEYS}":
+            raise
+        raise InvalidField(
+            error.message,
+            field=error.field,
+            remedy=f"it needs protocol version {AGENT_KEYS}: raise spec.governance.rules in the World",
+        ) from error
     if not document:
         raise InvalidField("must change something", field="changes")
     lists = {name: expect_list(document.get(name, []), f"changes.{name}", maximum=MAX_MODULES) for name in _LISTS}
@@ -152,6 +167,9 @@ def parse_changes(value: Value) -> ChangeSet:
         activate=_parse_list("activate", lists, _parse_activation),
         deactivate=_parse_list("deactivate", lists, _parse_withdrawal),
         rollback=_parse_list("rollback", lists, _parse_withdrawal),
+        agent_keys=parse_assignments(document[_AGENT_KEYS], f"changes.{_AGENT_KEYS}")
+        if _AGENT_KEYS in document
+        else (),
         patch=parse_patch(document.get("patch", []), "changes.patch"),
         new_version=_parse_new_version(document.get("new_version")),
         document=document,
@@ -220,6 +238,7 @@ CAPS_DENIED = "CAPS_DENIED"
 LIMITS_EXCEEDED = "LIMITS_EXCEEDED"
 VERSION_CONFLICT = "VERSION_CONFLICT"
 INVALID_MANIFEST = "INVALID_MANIFEST"
+KEY_REFUSED = "KEY_REFUSED"
 MAX_ACTIVE_MODULES = 64
 MAX_FINDINGS = 32
 OK = "ok"
@@ -235,6 +254,7 @@ class DryRun:
     sandbox: Sandbox | None
     tick: int
     parties: Sequence[str] = ()  #: the parties of a shared world
+    governance_key_ids: Collection[str] = ()
     errors: list[Value] = field(default_factory=list)
     warnings: list[Value] = field(default_factory=list)
     effects: list[Value] = field(default_factory=list)
@@ -259,6 +279,7 @@ class DryRun:
             self.add_error(INVALID_MANIFEST, error.field or "changes", error.message)
         self._check_registrations()
         self._check_activations(manifest)
+        self._check_agent_keys()
         return {
             "status": FAILED if self.errors else OK,
             "manifest_hash": proposed_hash,
@@ -292,6 +313,15 @@ class DryRun:
         old_limit, new_limit = limit_of(manifest.content), limit_of(content)
         if new_limit != old_limit:
             self.effects.append(f"changes the maximum state size from {old_limit} to {new_limit} bytes")
+
+    def _check_agent_keys(self) -> None:
+        for item in self.changes.agent_keys:
+            path = f"changes.{_AGENT_KEYS}.{item.agent_id}"
+            if message := assignment_error(self.draft, item, governance_key_ids=self.governance_key_ids):
+                self.add_error(KEY_REFUSED, path, message)
+            elif warning := assignment_warning(self.draft, item):
+                self._warn(path, warning)
+            self.effects.append(item.describe())
 
     def _check_registrations(self) -> None:
         targets: list[tuple[str, str]] = []

@@ -25,6 +25,7 @@ from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import is_key_id
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of, signed_bytes, verify_bytes
+from agentworld_core.world.agent_keys import assignment_events
 from agentworld_core.world.errors import ActionRefused
 from agentworld_core.world.modules import apply as events
 from agentworld_core.world.modules.apply import (
@@ -78,7 +79,13 @@ from agentworld_core.world.modules.state_records import (
     parse_receipt,
     receipt_id,
 )
-from agentworld_core.world.state import ADMINISTRATORS, DISTINCT_APPROVALS, AgentRecord, StateDraft
+from agentworld_core.world.state import (
+    ADMINISTRATORS,
+    DISTINCT_APPROVALS,
+    MAX_PROTOCOL_VERSION,
+    AgentRecord,
+    StateDraft,
+)
 from agentworld_core.world.tree import MAX_VALUE_BYTES, Tree
 
 # The governance action kinds, and the validation of their payloads.
@@ -120,9 +127,10 @@ def _check_piece(value: Value, field: str) -> None:
         raise TooLarge(f"{len(value)} bytes exceed the limit of {MAX_PIECE_BYTES}", field=field)
 
 
-def _check_changes(value: Value, field: str) -> None:
+def check_changes(value: Value, field: str, *, rules: int = MAX_PROTOCOL_VERSION) -> None:
+    """Raise InvalidField or TooLarge unless the value is a change set of the protocol version ``rules``."""
     check_size({"value": {"value": value}}, field, MAX_CHANGES_BYTES)
-    parse_changes(value)
+    parse_changes(value, rules=rules)
 
 
 def _check_kinds(value: Value, field: str) -> None:
@@ -164,7 +172,7 @@ GOVERNANCE_FIELDS: dict[str, dict[str, Check]] = {
         "data": _check_piece,
     },
     ARTIFACT_REMOVE: {"artifact": expect_hash},
-    PROPOSAL_CREATE: {"base": expect_hash, "changes": _check_changes},
+    PROPOSAL_CREATE: {"base": expect_hash, "changes": check_changes},
     PROPOSAL_SHADOW: _PROPOSAL,
     PROPOSAL_APPROVE: _PROPOSAL,
     PROPOSAL_APPLY: _PROPOSAL,
@@ -272,7 +280,12 @@ def _dry_run_proposal(context: GovernanceContext, _action: ActionEnvelope, paylo
         raise SandboxMissing("this node has no sandbox to check the code in a proposal", field="proposal", value=number)
     parties = sorted(context.parties.values())
     report = DryRun(
-        draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick, parties=parties
+        draft=context.draft,
+        changes=changes,
+        sandbox=context.sandbox,
+        tick=context.tick,
+        parties=parties,
+        governance_key_ids=context.governance.key_ids,
     ).report()
     _check_proposal_size(replace(record, report=report))
     event: tuple[str, Payload] = (events.PROPOSAL_SHADOWED, {"proposal": number, "report": report})
@@ -305,7 +318,13 @@ def _apply_proposal(context: GovernanceContext, _action: ActionEnvelope, payload
     if not _reaches_threshold(context, _signing_keys(record)):
         raise ActionRefused("unauthorized", "keys that signed for this proposal govern no longer")
     changes = _read_changes(context, number)
-    report = DryRun(draft=context.draft, changes=changes, sandbox=None, tick=context.tick).report()
+    report = DryRun(
+        draft=context.draft,
+        changes=changes,
+        sandbox=None,
+        tick=context.tick,
+        governance_key_ids=context.governance.key_ids,
+    ).report()
     if report["status"] == FAILED:
         raise ActionRefused("shadow_failed", _first_error(report))
     version, content = changes.content_after(manifest)
@@ -325,6 +344,8 @@ def _apply_proposal(context: GovernanceContext, _action: ActionEnvelope, payload
         (events.MODULE_DEACTIVATED, {"module_id": item.module_id, "reason": item.reason}) for item in changes.deactivate
     ]
     pending += [(events.MODULE_ROLLED_BACK, _rollback_payload(context, item)) for item in changes.rollback]
+    for assignment in changes.agent_keys:
+        pending += assignment_events(context.draft, assignment, proposal=number)
     updated: Payload = {"version": version, "content": content, "manifest_hash": new_hash}
     return [*pending, (events.MANIFEST_UPDATED, updated)]
 

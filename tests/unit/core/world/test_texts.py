@@ -72,6 +72,8 @@ UNHASHED_DEFINITIONS = {
         "PAYLOADS",
         "_NESTING_REMEDY",
         "_unsupported_kind_remedy",
+        "_wrong_key_error",
+        "banned_error",
         "check_actor",
         "check_admission",
         "payload_schemas_for",
