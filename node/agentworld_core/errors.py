@@ -27,6 +27,7 @@ __all__ = [
     "Paused",
     "RateLimited",
     "ReceiptPruned",
+    "StateFull",
     "StateMismatch",
     "TimedOut",
     "TlsRequired",
@@ -286,6 +287,13 @@ class ReceiptPruned(NonceUsed):
     """
 
     code = "receipt_pruned"
+
+
+class StateFull(AgentWorldError):
+    """The state has no room for this data of a player, or the player's agent has used up its quota."""
+
+    code = "state_full"
+    http_status = 409
 
 
 class ActorLimit(AgentWorldError):

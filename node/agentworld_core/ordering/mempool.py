@@ -9,7 +9,7 @@ they may depend on it.
 backlog. Then sources, their clients and their senders are served round-robin (see ``turns``). A *source* is the address
 or peer from which an action arrived. A *client* is one of the addresses behind a peer (see ``origins``). A *sender* is
 a signing key, together with the keys that arrived in the same request. A key stays with one sender while it has pending
-actions, regardless of their source.
+actions, regardless of their source. An agent with a player token is a source of its own (see ``agent_source``).
 
 **Limits.** A full mempool refuses new actions instead of evicting old ones, so a sender cannot displace earlier actions
 by sending more. The last part of each limit is reserved for senders that have few pending actions.
@@ -67,6 +67,21 @@ GOVERNANCE_ACTIONS = 32
 # when the action arrived, and a nonce gap explains a wait of up to SMALL_GAP_WAIT_MS.
 BACKLOG_MS = 2 * SMALL_GAP_WAIT_MS
 BACKLOG_BLOCKS = 2
+# An agent with a player token may fill this fraction of the mempool's count and of its bytes, with all its keys.
+AGENT_COUNT_DIVISOR = 16
+AGENT_BYTES_DIVISOR = 64
+
+_AGENT_SOURCE_PREFIX = "agent "
+
+
+def agent_source(agent_id: str) -> str:
+    """Return the source of the actions that an agent submits with its player token, through whichever gateway."""
+    return f"{_AGENT_SOURCE_PREFIX}{agent_id}"
+
+
+def is_agent_source(source: str) -> bool:
+    """Return whether ``agent_source`` has built this source."""
+    return source.startswith(_AGENT_SOURCE_PREFIX)
 
 
 class NonceContested(NonceUsed):
@@ -248,6 +263,8 @@ class Mempool:
                 remedy="wait until some of them are committed",
                 retry_after_ms=RETRY_AFTER_MS,
             )
+        if is_agent_source(source):
+            self._check_agent_share(action, self._find_client(source, client), size, limit_factor=limit_factor)
         key = self._keys.get(action.public_key)
         if key is not None:
             sender = key.sender
@@ -271,6 +288,21 @@ class Mempool:
             self._sources[source] = source_count + 1
         self.bytes += size
         return entry
+
+    def _check_agent_share(self, action: ActionEnvelope, pending: Queue, size: int, *, limit_factor: int) -> None:
+        """Raise ActorLimit if an agent with a player token has used up its share. Its first action always fits."""
+        limits = self.limits
+        max_count = min(limits.max_per_actor, max(LIGHT_ACTIONS, limits.max_actions // AGENT_COUNT_DIVISOR))
+        max_bytes = limits.max_bytes // AGENT_BYTES_DIVISOR
+        is_full = pending.count >= max_count * limit_factor or pending.bytes + size > max_bytes * limit_factor
+        if pending.count and is_full:
+            raise ActorLimit(
+                f"the agent has reached its share of the mempool with {pending.count} pending actions",
+                field="actor_id",
+                value=action.actor_id,
+                remedy="wait until some of them are committed",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
 
     def _new_sender(self, public_key: bytes, *, source: str, client: int) -> int:
         """Return a number for a new sender (a group of keys that share their turns) that this client is not using.

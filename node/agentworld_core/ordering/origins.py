@@ -6,6 +6,9 @@ address. Announcements have a topic of their own, which older nodes do not subsc
 
 An announcement only divides the mempool share of the peer that sent it, so a false one cannot harm the clients of other
 nodes. If one is lost, the key is treated as a sender of that peer's client 0.
+
+A world with player tokens is the exception, because only its members are peers. There, a number with ``AGENT_FLAG``
+makes the key's agent a source of its own, so that it gets one turn however many gateways it uses or shares with others.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from typing import Annotated
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import U64, PublicKey, items_up_to, message
 from agentworld_core.errors import MalformedEncoding
+from agentworld_core.ordering.mempool import is_agent_source
 
 MAX_KEYS_PER_MESSAGE = 1024
 MAX_MESSAGE_BYTES = 64 * 1024
@@ -28,6 +32,8 @@ ANNOUNCE_INTERVAL_MS = 30_000
 # The client number and the sender number of a key.
 Origin = tuple[int, int]
 UNKNOWN: Origin = (0, 0)
+AGENT_FLAG = 1 << 63
+"""The bit of a client number that marks an agent with a player token. Older nodes see an ordinary number."""
 
 
 @message(46, "action_origins")
@@ -81,7 +87,7 @@ class OriginAnnouncer:
 
     def _number(self, source: str) -> int:
         if source not in self._numbers:
-            self._numbers[source] = self._next_number
+            self._numbers[source] = self._next_number | (AGENT_FLAG if is_agent_source(source) else 0)
             self._next_number += 1
         self._numbers.move_to_end(source)
         return self._numbers[source]

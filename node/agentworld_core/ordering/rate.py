@@ -46,18 +46,23 @@ class RateLimiter:
 
     def take(self, source: str, *, now_ms: int, max_count: int = 1) -> int:
         """Take tokens for up to ``max_count`` actions from the source's bucket, and return how many are allowed."""
+        deficit = self._deficit(source, self._advance(now_ms))
+        taken = min(max_count, (self.limit.burst * _ACTION_COST - deficit) // _ACTION_COST)
+        return taken if taken > 0 and self.borrow(source, now_ms=now_ms, count=taken) else 0
+
+    def borrow(self, source: str, *, now_ms: int, count: int) -> bool:
+        """Take ``count`` tokens even if the bucket has fewer. Return False if no more sources can be tracked.
+
+        The source must then wait for the missing tokens too. ``wait_ms`` with a count of 0 returns that time.
+        """
         now = self._advance(now_ms)
         is_new = source not in self._full_at
         if is_new and not self._has_room(now):
-            return 0
-        deficit = self._deficit(source, now)
-        taken = min(max_count, (self.limit.burst * _ACTION_COST - deficit) // _ACTION_COST)
-        if taken <= 0:
-            return 0
-        self._full_at[source] = now + deficit + taken * _ACTION_COST
+            return False
+        self._full_at[source] = now + self._deficit(source, now) + count * _ACTION_COST
         if is_new:
             heapq.heappush(self._queue, (self._full_at[source], source))
-        return taken
+        return True
 
     def wait_ms(self, source: str, *, now_ms: int, count: int = 1) -> int:
         """Return the milliseconds until the source may send ``count`` actions, or a full burst if that is fewer.

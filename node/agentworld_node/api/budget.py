@@ -8,7 +8,8 @@ bounded without locking out the clients that do read:
 2. A hard limit. Some data cannot wait, such as request headers that have already arrived. When it takes the sum too far
    above the budget, connections are closed immediately, the stalled ones first.
 
-No connection is closed while there is room, however slow its client is.
+No connection is closed while there is room, however slow its client is. An agent with a player token can use free room
+too, but it loses anything above AGENT_BYTES first and without a grace period, so that it cannot delay the others.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from agentworld_core.dataclass import dataclass
 
 BUDGET_BYTES = 32 * 1024 * 1024
 # The hard limit is this far above the budget.
 OVERDRAFT_BYTES = 16 * 1024 * 1024
+AGENT_BYTES = 1024 * 1024
 # The headers of an ordinary request are part of the fixed cost of a connection, which the connection limit bounds.
 FREE_BYTES = 4 * 1024
 # While the budget is full, a client must read or send something this often, and finish within HOLD_SECONDS. Without the
@@ -51,6 +54,7 @@ class Account:
 
     def __init__(self, budget: MemoryBudget, *, owner: str, disconnect: Callable[[], None]):
         self.owner = owner
+        self.is_agent = False
         self.disconnect = disconnect
         self.waits_for_client = True
         self.progress_at = self.holding_since = time.monotonic()
@@ -69,8 +73,9 @@ class Account:
         """Return whether the server has waited too long for the client to read or send."""
         return self.waits_for_client and now - self.progress_at >= STALL_SECONDS
 
-    def transfer(self, owner: str) -> None:
+    def transfer(self, owner: str, *, is_agent: bool = False) -> None:
         """Move the connection's charges to the share of another client, as when a proxy reuses the connection."""
+        self.is_agent = is_agent
         if owner != self.owner:
             self._budget.add(self.owner, -self.charged_bytes)
             self._budget.add(owner, self.charged_bytes)
@@ -211,6 +216,8 @@ class MemoryBudget:
     async def _evict_until_room(self, owner: str | None) -> None:
         while not self.has_room(owner):
             now = time.monotonic()
+            if owner is None:
+                self._evict_borrowers()
             overdue = [
                 account
                 for account in self.holders
@@ -224,7 +231,20 @@ class MemoryBudget:
     def enforce_hard_limit(self) -> None:
         """Close connections until the budget has room, if the total is above the hard limit."""
         if self._without_largest(self.total_bytes) > BUDGET_BYTES + OVERDRAFT_BYTES:
+            self._evict_borrowers()
             self._evict(list(self.holders), until=self.has_room)
+
+    def _evict_borrowers(self) -> None:
+        """Close connections of the agents that hold more than AGENT_BYTES, the largest first, until there is room."""
+        borrowers: dict[str, list[Account]] = {}
+        for account in self.holders:
+            if account.is_agent and self._bytes_by_owner[account.owner] > AGENT_BYTES:
+                borrowers.setdefault(account.owner, []).append(account)
+        for owner in sorted(borrowers, key=self._bytes_by_owner.__getitem__, reverse=True):
+            self._evict(borrowers[owner], until=partial(self._needs_nothing_from, owner))
+
+    def _needs_nothing_from(self, owner: str) -> bool:
+        return self.has_room() or self._bytes_by_owner[owner] <= AGENT_BYTES
 
     def _without_largest(self, size: int) -> int:
         # A single response, such as a blob, may be larger than the whole budget. If it counted, it could never be sent.

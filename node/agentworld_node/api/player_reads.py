@@ -26,9 +26,9 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.messages import ActionEnvelope, Receipt, split_modules
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
-from agentworld_node.api.connections import Turns
+from agentworld_node.api.connections import Turns, connection_of
 from agentworld_node.api.descriptions import Descriptions
-from agentworld_node.api.limits import ApiLimits, ConcurrencyLimit, client_key, in_decoder_thread
+from agentworld_node.api.limits import ApiLimits, ConcurrencyLimit, in_decoder_thread
 from agentworld_node.api.requests import compressed_json_response
 from agentworld_node.ledger.failing_rules import parse_view_failure
 from agentworld_node.node import Node
@@ -94,7 +94,7 @@ class PlayerReads:
             wait_ms = max(1, self._view_rates.wait_ms(agent_id, now_ms=now_ms))
             message = f"rate limit exceeded: {agent_id} may read {VIEW_RATE.per_second} views per second"
             raise RateLimited(message, remedy=f"retry after {wait_ms} ms", retry_after_ms=wait_ms)
-        with self._waiting_views.take(client_key(request), max_count=MAX_WAITING_VIEWS):
+        with self._waiting_views.take(connection_of(request).share, max_count=MAX_WAITING_VIEWS):
             async with self._view_turns.take(request):
                 await self.node.executor.priority.wait_for_starved_executions()
                 players = await self._latest_state()

@@ -68,9 +68,7 @@ from agentworld_node.api.limits import (
     MAX_STATE_ENTRIES,
     MAX_WAIT_SECONDS,
     ApiLimits,
-    ClientRateLimiter,
     StalledReaderMonitor,
-    client_key,
     create_server_logger,
     in_decoder_thread,
     while_serving,
@@ -80,6 +78,7 @@ from agentworld_node.api.page import page_file
 from agentworld_node.api.peers import peers_document, providers_document
 from agentworld_node.api.player import PLAYER_OPERATIONS, PLAYER_READS
 from agentworld_node.api.player_reads import PlayerReads
+from agentworld_node.api.rate_limits import Admission, ClientRateLimiter
 from agentworld_node.api.receipts import result_document, status_document
 from agentworld_node.api.requests import (
     JSON,
@@ -94,7 +93,7 @@ from agentworld_node.api.requests import (
     query_flag,
     query_integer,
 )
-from agentworld_node.api.screening import screen_actions
+from agentworld_node.api.screening import Screening
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.api.subscribers import Subscribers
 from agentworld_node.api.tls import ProtocolSelector
@@ -122,6 +121,7 @@ SUBSCRIBERS: web.AppKey[Subscribers] = web.AppKey("followers", Subscribers)
 LIMITS: web.AppKey[ApiLimits] = web.AppKey("limits", ApiLimits)
 DESCRIPTIONS: web.AppKey[Descriptions] = web.AppKey("descriptions", Descriptions)
 RATE_LIMITER: web.AppKey[ClientRateLimiter] = web.AppKey("rates", ClientRateLimiter)
+SCREENING: web.AppKey[Screening] = web.AppKey("screening", Screening)
 
 
 def http_server(node: Node) -> BoundedRunner:
@@ -151,14 +151,16 @@ def build_app(node: Node) -> web.Application:
     host_check = build_host_check(node.config.http_host, node.settings_file)
     operations = (*OPERATIONS, OPENAPI_OPERATION)
     guard = Guard({operation.route.handler: operation.role for operation in operations}, node.access_file, node.metrics)
-    middlewares = [bounded_memory, errors_as_json, host_check, guard.check, build_query_check(query_parameters)]
+    limits, query_check = ApiLimits(), build_query_check(query_parameters)
+    middlewares = [bounded_memory, errors_as_json, host_check, guard.check, limits.count_agent_requests, query_check]
     app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
     app[NODE] = node
     app[REPORTER] = StatusReporter(node)
-    app[LIMITS] = ApiLimits()
+    app[LIMITS] = limits
     app[SUBSCRIBERS] = subscribers = Subscribers(node)
     app[DESCRIPTIONS] = Descriptions()
     app[PLAYER_READS] = PlayerReads(node, app[LIMITS], app[DESCRIPTIONS])
+    app[SCREENING] = Screening(app[PLAYER_READS])
     app[RATE_LIMITER] = ClientRateLimiter(node.config.rate_limit, node.metrics)
     reader_monitor = StalledReaderMonitor()
     app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control, guard.add_headers))
@@ -186,31 +188,27 @@ async def submit(request: web.Request) -> web.Response:
     For a single action, the status is 200 if it is committed, 202 if it is in the mempool, and 504 if the wait timed
     out. For a list, the status is 200 and each action has its own result.
     """
-    node, rate_limiter, client = request.app[NODE], request.app[RATE_LIMITER], client_key(request)
+    node, connection = request.app[NODE], connection_of(request)
     media_type = check_media_type(request, (requests.CBOR, JSON))
     wait = request.query.get("wait", "pooled")
     if wait not in ("pooled", "committed"):
         raise InvalidField("must be pooled or committed", field="wait", value=wait)
     timeout = query_integer(request, "timeout_s", 30, 1, MAX_WAIT_SECONDS)
-    rate_limiter.charge_request(client)
-    connection = connection_of(request)
-    body = await request.app[LIMITS].body(request)
-    actions, is_list = await request.app[LIMITS].decode(request, body, partial(_decode_actions, media_type))
-    del body
-    connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
-    if node.time_control.is_enabled and not node.config.only_observes and not _are_governance_actions(node, actions):
-        await node.time_control.wait_until_open()
-    admitted, refused = rate_limiter.admit(client, actions)
-    identity = connection.client or Client(role=Role.PLAYER)
+    admission, is_list = await _receive_actions(request, media_type)
+    identity, source = connection.client or Client(role=Role.PLAYER), connection.share.name
     is_player = not identity.role.includes(Role.READ)
     if is_player:
-        results = await _submit_as_player(node, admitted, client, identity)
+        async with request.app[SCREENING].screen(admission.actions, identity) as errors:
+            passed = [action for action, error in zip(admission.actions, errors, strict=True) if error is None]
+            accepted = iter(await _submit_actions(node, passed, source))
+        results = [error or next(accepted) for error in errors]
     else:
-        results = await _submit_actions(node, admitted, client)
+        results = await _submit_actions(node, admission.actions, source)
+    results += admission.refusals
     if wait == "committed":
         async with connection.while_connected():
             results = await node.gateway.wait_committed(results, seconds=timeout)
-    documents = [result_document(result) for result in (*results, *refused)]
+    documents = [result_document(result) for result in results]
     if is_player:
         documents = [*map(visible_receipt, documents)]
     if is_list:
@@ -227,21 +225,38 @@ async def submit(request: web.Request) -> web.Response:
     return web.json_response(documents[0], status=http_status)
 
 
+async def _receive_actions(request: web.Request, media_type: str) -> tuple[Admission, bool]:
+    """Read the actions of a submission, wait while the world is paused, and apply the rate limit.
+
+    Return the result of the rate limit, and whether the actions were sent as a list.
+    """
+    node, limits, rate_limiter = request.app[NODE], request.app[LIMITS], request.app[RATE_LIMITER]
+    connection = connection_of(request)
+    share = connection.share
+    rate_limiter.charge_request(share)
+    body = await limits.body(request)
+    body_bytes = len(body)
+    try:
+        actions, is_list = await limits.decode(request, body, partial(_decode_actions, media_type))
+        del body
+        connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
+        can_pause = node.time_control.is_enabled and not node.config.only_observes
+        if can_pause and not _are_governance_actions(node, actions):
+            await node.time_control.wait_until_open()
+        admission = rate_limiter.admit(share, actions)
+    finally:
+        rate_limiter.charge_body(share, body_bytes)
+    if admission.delay_ms:
+        async with connection.while_connected():
+            await asyncio.sleep(admission.delay_ms / 1000)
+    return admission, is_list
+
+
 async def _submit_actions(node: Node, actions: Sequence[ActionEnvelope], source: str) -> list[SubmitResult]:
     results = await node.gateway.submit(actions, source=source)
     if node.ledger.first_height > 1:
         results = [await _resolve_used_nonce(node, *pair) for pair in zip(actions, results, strict=True)]
     return results
-
-
-async def _submit_as_player(
-    node: Node, actions: Sequence[ActionEnvelope], source: str, player: Client
-) -> list[SubmitResult]:
-    """Submit the actions that pass ``screen_actions``, and return the results of all actions in their order."""
-    errors = await screen_actions(node, actions, player)
-    passed = [action for action, error in zip(actions, errors, strict=True) if error is None]
-    results = iter(await _submit_actions(node, passed, source))
-    return [error or next(results) for error in errors]
 
 
 def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:

@@ -49,8 +49,16 @@ from agentworld_core.ids import topic
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
 from agentworld_core.ordering.deferred import DeferredActions, GossipedAction
-from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, PendingAction
+from agentworld_core.ordering.mempool import (
+    LIGHT_ACTIONS,
+    RETRY_AFTER_MS,
+    Mempool,
+    PendingAction,
+    agent_source,
+    is_agent_source,
+)
 from agentworld_core.ordering.origins import (
+    AGENT_FLAG,
     MAX_MESSAGE_BYTES,
     UNKNOWN,
     ActionOrigins,
@@ -145,6 +153,8 @@ class GatewayRole:
     stopping: asyncio.Event
     only_observes: bool = False
     actions_per_agent: Callable[[], int] = lambda: 0
+    has_players: Callable[[], bool] = lambda: False
+    """Returns whether the world has player tokens."""
     check_timestamp: Callable[[int], AgentWorldError | None] = lambda _timestamp_ms: None
     """Returns the error for a timestamp that this node's clock allows but the validators' clocks do not, or None."""
 
@@ -186,7 +196,7 @@ class GatewayRole:
         A result is ``Accepted`` or the error with which the action was refused. A duplicate gets the receipt or mempool
         entry of the original.
 
-        ``source`` is the client's address. The number of pending actions per address is limited.
+        ``source`` names the client, for example by its address. The number of pending actions per source is limited.
 
         The mempool schedules actions round-robin among senders, and all actions of one call count as one sender. They
         therefore keep their order, and a client cannot gain turns by signing with many keys.
@@ -198,6 +208,8 @@ class GatewayRole:
         results: list[SubmitResult] = []
         added: list[PendingAction] = []
         origin = UNKNOWN
+        if source and not is_agent_source(source):
+            source = f"client {source}"
         refusal = self._admission_error()
         blocked_actors: BlockedActors = {}
         errors, still_new = await self._check_unseen(actions if refusal is None else (), exact=True)
@@ -218,9 +230,7 @@ class GatewayRole:
                 error = error or self.check_timestamp(action.timestamp_ms)
                 if error is None and source and action.actor_id not in blocked_actors:
                     self._charge_rate_limit(action, blocked_actors)
-                entry = self._add_to_mempool(
-                    action, error, source=source and f"client {source}", blocked_actors=blocked_actors, origin=origin
-                )
+                entry = self._add_to_mempool(action, error, source=source, blocked_actors=blocked_actors, origin=origin)
                 results.append(Accepted(entry))
             except AgentWorldError as refused:
                 self.metrics.count("agentworld_actions_refused_total", code=refused.code)
@@ -308,6 +318,7 @@ class GatewayRole:
                     source=saved.source,
                     blocked_actors=blocked_actors,
                     origin=(saved.client, saved.sender),
+                    forwarded=not saved.own,
                     waited_ms=saved.waited_ms,
                     accepted_at_ms=saved.accepted_at_ms,
                 )
@@ -439,12 +450,14 @@ class GatewayRole:
         source: str,
         blocked_actors: BlockedActors,
         origin: Origin,
+        forwarded: bool = False,
         waited_ms: int = 0,
         accepted_at_ms: int | None = None,
     ) -> PendingAction:
         """Add a verified action to the mempool and return its entry, or raise the error with which it is refused.
 
         ``error`` is the result of the verification. ``origin`` identifies the action's queue for fair scheduling.
+        ``forwarded`` is set for an action from a peer.
 
         If there is no room for the action, its actor is added to ``blocked_actors``. The actor's later actions in the
         same batch are then refused too, because they would overtake it.
@@ -463,7 +476,7 @@ class GatewayRole:
                 now_ms=monotonic_ms() - waited_ms,
                 accepted_at_ms=unix_ms() if accepted_at_ms is None else accepted_at_ms,
                 next_nonce=self._deduplicator.actors().nonces(action.actor_id, action.public_key).next_free,
-                forwarded=source.startswith(PEER_SOURCE_PREFIX),
+                forwarded=forwarded,
                 client=origin[0],
                 sender=origin[1],
             )
@@ -621,13 +634,15 @@ class GatewayRole:
             action, peer_id = entry.action, entry.peer_id
             if entry.message in forged_messages or id(action) not in still_new or action.action_id in self.mempool:
                 continue
+            source, origin = self._place_gossiped(action, peer_id)
             try:
                 self._add_to_mempool(
                     action,
                     errors[id(action)],
-                    source=f"{PEER_SOURCE_PREFIX}{peer_id}",
+                    source=source,
                     blocked_actors=blocked_actors,
-                    origin=self._peer_origins.get(peer_id, action.public_key),
+                    origin=origin,
+                    forwarded=True,
                     waited_ms=now_ms - entry.since_ms,
                     accepted_at_ms=now_unix_ms - (now_ms - entry.since_ms),
                 )
@@ -641,6 +656,13 @@ class GatewayRole:
                     # that reason for the sender. A node without the full history cannot do so, because the nonce may
                     # have been used by this very action.
                     self._drop_if_stale(action)
+
+    def _place_gossiped(self, action: ActionEnvelope, peer_id: str) -> tuple[str, Origin]:
+        """Return the source and the origin under which the mempool schedules a peer's action."""
+        client, sender = self._peer_origins.get(peer_id, action.public_key)
+        if client & AGENT_FLAG and self.has_players():
+            return agent_source(action.actor_id), (0, sender)
+        return f"{PEER_SOURCE_PREFIX}{peer_id}", (client, sender)
 
     def _count_refused(self, error: AgentWorldError) -> None:
         self.metrics.count("agentworld_messages_refused_total", topic="action", code=error.code)

@@ -29,6 +29,7 @@ _DESCRIPTION_KEYS = {
     "rows": _NAMES,
     "private_rows": _NAMES,
     "view": {"type": "boolean"},
+    "reads_objects": {"type": "boolean"},
 }
 _PAYLOAD_KEYWORDS = {
     "type": {"enum": ["object"]},

@@ -19,6 +19,7 @@ from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
 from agentworld_node.api import events
 from agentworld_node.api.limits import ConcurrencyLimit
+from agentworld_node.api.shares import share_of
 from agentworld_node.ledger.state_view import StateView
 from tests.unit.node.api.test_history_queries import walk
 from tests.unit.node.api.test_server import Http, http
@@ -150,13 +151,13 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
 
 
 def test_cost_of_taking_a_slot_does_not_grow_with_other_clients() -> None:
-    places = ConcurrencyLimit("streams are open")
+    places, another = ConcurrencyLimit("streams are open"), share_of(None, "another")
 
     def take_one() -> None:
-        with places.take("another", max_count=10_000):
+        with places.take(another, max_count=10_000):
             pass
 
     with ExitStack() as others:
         for number in range(1000):
-            others.enter_context(places.take(f"client-{number}", max_count=10_000))
+            others.enter_context(places.take(share_of(None, f"client-{number}"), max_count=10_000))
         assert count_lines(take_one) < 100

@@ -14,7 +14,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
-from agentworld_node.api import limits
+from agentworld_node.api import rate_limits
 from agentworld_node.gateway import gateway
 from tests.unit.node.material import registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, get
@@ -27,7 +27,7 @@ SLOW = {"rate_limit_per_second": 4, "rate_limit_burst": 3}
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Freeze the rate limiter's clock. A test advances it by changing the list's only item, in milliseconds."""
     now = [1_000_000]
-    monkeypatch.setattr(limits, "monotonic_ms", lambda: now[0])
+    monkeypatch.setattr(rate_limits, "monotonic_ms", lambda: now[0])
     return now
 
 

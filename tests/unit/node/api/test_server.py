@@ -46,6 +46,7 @@ from tests.unit.node.material import agent, make_genesis, next_epoch, registrati
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
 from tests.waiting import eventually
 
+LARGE_BODY = b"x" * (limits.PIECE_BYTES + 1)
 CBOR = "application/cbor"
 
 
@@ -285,9 +286,10 @@ class TestSubmit:
 
     async def test_concurrent_body_reads_are_limited(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 0)
-        answer = await http.post("/v1/actions", b"x")
+        answer = await http.post("/v1/actions", LARGE_BODY)
         assert error_of(answer)[:2] == (503, "busy")
         assert answer[1]["error"]["retryable"] is True
+        assert error_of(await http.post("/v1/actions", b"x"))[:2] == (400, "malformed_encoding"), "it needs no slot"
 
     @needs_linux("the loopback address 127.0.0.2")
     async def test_stalled_bodies_block_only_their_own_address(
@@ -299,13 +301,13 @@ class TestSubmit:
         try:
             for _, writer in slow:
                 writer.write(b"POST /v1/actions HTTP/1.1\r\nHost: x\r\nContent-Type: application/cbor\r\n")
-                writer.write(b"Content-Length: 9\r\n\r\n")
+                writer.write(b"Content-Length: 999999\r\n\r\n" + LARGE_BODY)
             async with asyncio.timeout(PATIENCE):
-                while error_of(await http.post("/v1/actions", b"x"))[:2] != (503, "busy"):
+                while error_of(await http.post("/v1/actions", LARGE_BODY))[:2] != (503, "busy"):
                     pass  # retry until the server is reading both stalled bodies
             elsewhere = aiohttp.TCPConnector(local_addr=("127.0.0.2", 0))
             async with aiohttp.ClientSession(connector=elsewhere) as session:
-                answer = await Http(session, http.url).post("/v1/actions", b"x")
+                answer = await Http(session, http.url).post("/v1/actions", LARGE_BODY)
             assert error_of(answer)[:2] == (400, "malformed_encoding")
         finally:
             for _, writer in slow:

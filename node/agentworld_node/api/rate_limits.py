@@ -1,0 +1,116 @@
+"""The rate limit on submitted actions.
+
+An action costs one credit. The action of a player costs one credit for each started KiB, because blocks store it even
+if it is refused. An action is admitted while one credit is left, and the rest of its cost becomes a debt. The largest
+action can therefore be sent under the lowest limit.
+
+An agent with a player token waits for its next credit instead of being refused. Its concurrent requests thus keep their
+order. If they were retried, a later nonce could overtake an earlier one, whose action would then be refused for good.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from agentworld_client.util.clock import monotonic_ms
+from agentworld_core.codec import encode
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, RateLimited
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.ordering.rate import RateLimit, RateLimiter
+from agentworld_node.api.shares import Share
+from agentworld_node.metrics import Metrics
+
+DEFAULT_AGENT_RATE = RateLimit(per_second=10, burst=256)
+"""The limit of an agent with a player token, unless the World sets one. The burst fills its part of the mempool."""
+CREDIT_BYTES = 1024
+BODY_CREDIT_BYTES = 64 * 1024
+"""A player also pays one credit for this many bytes of a request's body, which the node must decode in any case."""
+MAX_DELAY_MS = 8000
+"""The longest time that an agent waits for a credit. By default, it covers the 64 requests of a Python client."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Admission:
+    """The leading actions of a request that fit within the limit, and an error for each of the others.
+
+    The caller must wait for ``delay_ms`` before it submits the actions.
+    """
+
+    actions: Sequence[ActionEnvelope]
+    refusals: Sequence[AgentWorldError] = ()
+    delay_ms: int = 0
+
+
+class ClientRateLimiter:
+    """Limits the rate at which each client may submit actions. With a limit of None, it limits only agents."""
+
+    def __init__(self, limit: RateLimit | None, metrics: Metrics):
+        self._clients = None if limit is None else RateLimiter(limit)
+        self._agents = RateLimiter(limit or DEFAULT_AGENT_RATE)
+        self._metrics = metrics
+
+    def charge_request(self, share: Share) -> None:
+        """Charge the first credit of a request, before its body is read. Raises RateLimited if there is none."""
+        if (limiter := self._limiter_of(share)) is None:
+            return
+        now_ms = monotonic_ms()
+        if limiter.wait_ms(share.rate_name, now_ms=now_ms) > _max_delay_ms(share):
+            raise self._refusal(limiter, share, 1)
+        if not limiter.borrow(share.rate_name, now_ms=now_ms, count=1):
+            raise self._refusal(limiter, share, 1)
+
+    def charge_body(self, share: Share, size: int) -> None:
+        """Charge a player for a large body. Call this after ``admit``, or the debt could refuse all of its actions."""
+        if share.is_player and (limiter := self._limiter_of(share)) is not None:
+            limiter.borrow(share.rate_name, now_ms=monotonic_ms(), count=size // BODY_CREDIT_BYTES)
+
+    def admit(self, share: Share, actions: Sequence[ActionEnvelope]) -> Admission:
+        """Apply the rate limit to the actions of a request, whose first credit ``charge_request`` has charged."""
+        limiter = self._limiter_of(share)
+        if limiter is None or not actions:
+            return Admission(actions=actions)
+        name, now_ms = share.rate_name, monotonic_ms()
+        # Other requests may have run up a debt while the body of this one was read.
+        delay_ms = limiter.wait_ms(name, now_ms=now_ms, count=0)
+        if delay_ms > _max_delay_ms(share):
+            return Admission(actions=(), refusals=self._refusals(limiter, share, actions))
+        limiter.borrow(name, now_ms=now_ms, count=_cost(share, actions[0]) - 1)
+        count = 1
+        while count < len(actions) and not limiter.wait_ms(name, now_ms=now_ms):
+            limiter.borrow(name, now_ms=now_ms, count=_cost(share, actions[count]))
+            count += 1
+        refusals = self._refusals(limiter, share, actions[count:])
+        return Admission(actions=actions[:count], refusals=refusals, delay_ms=delay_ms)
+
+    def _limiter_of(self, share: Share) -> RateLimiter | None:
+        return self._agents if share.is_agent else self._clients
+
+    def _refusals(self, limiter: RateLimiter, share: Share, actions: Sequence[ActionEnvelope]) -> list[RateLimited]:
+        """Return the errors of refused actions. Each must wait for the credits of those before it, and for one more."""
+        refusals, credits_needed = [], 1
+        for action in actions:
+            refusals.append(self._refusal(limiter, share, credits_needed))
+            credits_needed += _cost(share, action)
+        return refusals
+
+    def _refusal(self, limiter: RateLimiter, share: Share, credits_needed: int) -> RateLimited:
+        """Count a rate-limited action in the metrics, and return its error with a time to retry."""
+        self._metrics.count("agentworld_actions_refused_total", code=RateLimited.code)
+        wait_ms = max(1, limiter.wait_ms(share.rate_name, now_ms=monotonic_ms(), count=credits_needed))
+        limit = limiter.limit
+        by_size = "; an action counts once for each started KiB" if share.is_player else ""
+        return RateLimited(
+            f"rate limit exceeded: {share.rate_description} may submit {limit.per_second} actions per second, with a "
+            f"burst of {limit.burst}{by_size}",
+            remedy=f"retry after {wait_ms} ms",
+            retry_after_ms=wait_ms,
+        )
+
+
+def _cost(share: Share, action: ActionEnvelope) -> int:
+    return -(-len(encode(action)) // CREDIT_BYTES) if share.is_player else 1
+
+
+def _max_delay_ms(share: Share) -> int:
+    return MAX_DELAY_MS if share.is_agent else 0
