@@ -19,6 +19,8 @@ from agentworld_core.ids import is_hash, is_key_id
 from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
 
+ISSUER_PENDING = "pending"
+"""The value of ``issuer_problem`` until the node has tried to fetch the issuer's keys."""
 IN_SYNC, LAGGING, SYNCING = "in_sync", "lagging", "syncing"
 """A node's sync states: at the head, behind the head, or still waiting for the first response from a peer."""
 
@@ -425,6 +427,8 @@ class NodeStatus:
     alerts: AlertsState = _json_field(_parser_for(AlertsState))
     access_revision: str = _json_field(_text)
     """The revision of the access policy that the node enforces; empty if it has none."""
+    issuer_problem: str = _json_field(_text)
+    """Why the node has failed to fetch the signing keys of the players' issuer, or ``pending`` before its first try."""
 
     @property
     def in_sync(self) -> bool:

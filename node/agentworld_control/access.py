@@ -29,7 +29,8 @@ from agentworld_control.access_tokens import (
     read_referenced_token,
     token_secret_name,
 )
-from agentworld_core.access import AccessPolicy, ClientRules, Role, ServerCertificate, TokenGrant
+from agentworld_control.tickets import ticket_secret_name
+from agentworld_core.access import AccessPolicy, ClientRules, PlayerRules, Role, ServerCertificate, TokenGrant
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
@@ -61,6 +62,11 @@ class AccessInputs:
     """Why the Secret of a generated token cannot be written, by token name. Such a token keeps its stored values."""
     may_close_peers: bool = True
     """False while a gateway or observer runs without the internal key, because ``Members`` would cut it off."""
+    ticket_key: str = ""
+    """The public half of the stored ticket key. It is empty if there is none."""
+    issuer_keys: str = ""
+    """The key set of the players' issuer, if that issuer is the cluster. Nodes may not read it from the API server."""
+    ca_bundle: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,6 +108,7 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
     policy = AccessPolicy(
         internal_key=inputs.internal_key,
         clients=ClientRules(anonymous=access.anonymous, tokens=grants) if access else None,
+        players=_plan_players(inputs),
         tls=certificate,
         peers="Members" if is_closed else "Anyone",
         allowed_peers=spec.network.allowed_peers if is_closed else (),
@@ -115,10 +122,35 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
         deletes=tuple(
             name for name in sorted(inputs.generated) if token_secret_name(inputs.world_name, name) not in needed
         ),
-        problems=(*(problem for token in tokens for problem in token.problems), *duplicates),
+        problems=(*(problem for token in tokens for problem in token.problems), *duplicates, *_ticket_problems(inputs)),
         certificate_reason=certificate_reason,
         due_ms=min(filter(None, [certificate_due_ms, *(grant.expires_at for grant in grants)]), default=None),
     )
+
+
+def _plan_players(inputs: AccessInputs) -> PlayerRules | None:
+    players = inputs.spec.gateway.players
+    if players is None:
+        return None
+    return PlayerRules(
+        issuer=players.issuer,
+        audience=players.audience,
+        claims=players.claims,
+        world_name=inputs.world_name,
+        ticket_key=inputs.ticket_key,
+        issuer_keys=inputs.issuer_keys,
+        ca_bundle=inputs.ca_bundle if players.issuer and not inputs.issuer_keys else "",
+    )
+
+
+def _ticket_problems(inputs: AccessInputs) -> list[str]:
+    if inputs.spec.gateway.players is None or inputs.ticket_key:
+        return []
+    problem = (
+        f"no ticket is accepted, because Secret {ticket_secret_name(inputs.world_name)} cannot be written. If another"
+        " Secret has that name, rename it. Otherwise check the namespace's quota and admission policies"
+    )
+    return [problem]
 
 
 def _plan_token(

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from agentworld_client.status import ISSUER_PENDING
 from agentworld_client.util.certificates import describe_certificate
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
@@ -12,12 +13,14 @@ from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessPlan, Revisions
 from agentworld_control.access_tokens import TOKEN_KEY, TokenPlan
 from agentworld_control.conditions import Condition, false, true, unknown
+from agentworld_control.tickets import ticket_secret_name
 from agentworld_core.access import ServerCertificate
 from agentworld_core.manifests.world_spec import WorldSpec
 
 FAULT_REASONS = (
     reasons.IMAGE_TOO_OLD,
     reasons.TOKEN_UNUSABLE,
+    "IssuerUnavailable",
     reasons.CERTIFICATE_UNUSABLE,
     reasons.CERTIFICATE_NOT_YET_VALID,
     reasons.CERTIFICATE_EXPIRED,
@@ -31,13 +34,20 @@ def select_faults(conditions: Iterable[Condition]) -> list[Condition]:
 
 
 def access_conditions(
-    spec: WorldSpec, plan: AccessPlan, revisions: Revisions, *, now_ms: int, too_old: Collection[str] = ()
+    spec: WorldSpec,
+    plan: AccessPlan,
+    revisions: Revisions,
+    *,
+    now_ms: int,
+    too_old: Collection[str] = (),
+    issuer_problems: Mapping[str, str] | None = None,
 ) -> list[Condition]:
     """Return AccessApplied, and CertificateValid if the world uses TLS.
 
-    ``too_old`` names the nodes whose image cannot enforce a policy.
+    ``too_old`` names the nodes whose image cannot enforce a policy. ``issuer_problems`` has the ``issuer_problem``
+    that each node reports, by name.
     """
-    applied = _check_applied(spec, plan, revisions, too_old)
+    applied = _check_applied(spec, plan, revisions, too_old, issuer_problems or {})
     if plan.policy.tls is None:
         return [applied]
     return [applied, _check_certificate(plan.policy.tls, plan.certificate_reason, now_ms=now_ms)]
@@ -49,6 +59,10 @@ def access_status(spec: WorldSpec, plan: AccessPlan) -> dict[str, Any]:
     status: dict[str, Any] = {"peers": policy.peers}
     if policy.clients is not None:
         status["anonymous"] = policy.clients.anonymous
+    if policy.players is not None:
+        status["players"] = {"ticketSecretName": ticket_secret_name(policy.players.world_name)}
+        if policy.players.issuer:
+            status["players"]["issuer"] = policy.players.issuer
     if plan.tokens:
         status["tokens"] = [_describe_token(token) for token in plan.tokens]
     if spec.gateway.tls is not None:
@@ -75,7 +89,13 @@ def _describe_token(token: TokenPlan) -> dict[str, Any]:
     return row
 
 
-def _check_applied(spec: WorldSpec, plan: AccessPlan, revisions: Revisions, too_old: Collection[str]) -> Condition:
+def _check_applied(
+    spec: WorldSpec,
+    plan: AccessPlan,
+    revisions: Revisions,
+    too_old: Collection[str],
+    issuer_problems: Mapping[str, str],
+) -> Condition:
     kind = reasons.ACCESS_APPLIED
     unprotected = sorted(name for name, revision in revisions.items() if revision == "")
     behind = sorted(name for name, revision in revisions.items() if revision and revision != plan.policy.revision)
@@ -93,8 +113,17 @@ def _check_applied(spec: WorldSpec, plan: AccessPlan, revisions: Revisions, too_
         waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
     if plan.policy.peers != spec.network.peers:
         waits.append("the peer network stays open until all gateways and observers have restarted")
+    if fetching := sorted(name for name, problem in issuer_problems.items() if problem == ISSUER_PENDING):
+        waits.append(f"{listing(fetching)} must fetch the signing keys of the players' issuer")
     if plan.problems:
         return false(kind, reasons.TOKEN_UNUSABLE, "; ".join([*plan.problems[:5], *waits]))
+    failing = sorted(name for name, problem in issuer_problems.items() if problem and name not in (*fetching, *behind))
+    if failing:
+        problem = (
+            f"{listing(failing)} cannot fetch the signing keys of spec.gateway.access.players.issuer:"
+            f" {issuer_problems[failing[0]]:.500}. Check that URL, and that the nodes can reach it"
+        )
+        return false(kind, "IssuerUnavailable", "; ".join([problem, *waits]))
     if waits:
         return false(kind, reasons.ACCESS_PENDING, "; ".join(waits))
     if silent:

@@ -17,11 +17,12 @@ import hashlib
 import hmac
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, Unauthenticated, Unauthorized
+from agentworld_core.manifests.access_spec import PlayersSpec
 from agentworld_core.manifests.fields import (
     InvalidManifest,
     as_manifest,
@@ -36,14 +37,20 @@ from agentworld_core.manifests.fields import (
     text,
     unique_strings,
 )
+from agentworld_core.manifests.trust_spec import MAX_CA_BUNDLE_BYTES
 
 ACCESS_FILE = "access.json"
 """The name of the file that holds the ``AccessPolicy``."""
 MAX_PEM_CHARACTERS = 128 * 1024
+MAX_KEY_SET_BYTES = 128 * 1024
 ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
 """The header with which a proxy lowers the role of a request. It can never raise a role."""
+PLAYER_TOKEN_HEADER = "Agentworld-Player-Token"  # noqa: S105 - the name of a header
+"""The header in which a proxy that has its own credential passes on the player token of a guest."""
 PLAYER_ROLE = "player_role"
 """The reason of the error that a client with the role Player gets from a route for readers."""
+INVALID_TOKEN = "invalid_token"  # noqa: S105 - a reason, not a secret
+"""The reason of the error for a token that is unknown, revoked, expired or wrongly signed."""
 OTHER_AGENT = "other_agent"
 """The reason of the error for a client that names another agent than its player token does."""
 AGENT_BANNED = "agent_banned"
@@ -160,6 +167,20 @@ class ClientRules:
 
 
 @dataclass(frozen=True, kw_only=True)
+class PlayerRules(PlayersSpec):
+    """The settings of ``spec.gateway.access.players``, and the public keys with which nodes verify player tokens."""
+
+    world_name: Annotated[str, text(253)]
+    """The audience of tickets."""
+    ticket_key: Annotated[str, _hex_256] = ""
+    """The public key that verifies tickets. It is empty if the control plane could not store the private key."""
+    issuer_keys: Annotated[str, text(MAX_KEY_SET_BYTES)] = ""
+    """The issuer's JSON Web Key Set if the control plane supplies it. Otherwise each node fetches the keys itself."""
+    ca_bundle: Annotated[str, text(MAX_CA_BUNDLE_BYTES)] = ""
+    """The CAs of ``spec.trust.caBundle``, for nodes that fetch the keys. Gateways have no other copy of them."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class ServerCertificate:
     """The certificate chain and the private key of the client port, in PEM format.
 
@@ -182,6 +203,7 @@ class AccessPolicy:
 
     internal_key: Annotated[str, _hex_256] = dataclasses.field(repr=False)
     clients: ClientRules | None = None
+    players: PlayerRules | None = None
     tls: ServerCertificate | None = None
     peers: Annotated[str, choice("Anyone", "Members")] = "Anyone"
     allowed_peers: Annotated[tuple[str, ...], unique_strings(text(128), 256)] = ()
@@ -277,8 +299,22 @@ def parse_bearer_token(authorization: str) -> str | None:
     return token.strip() if scheme.lower() == "bearer" else None
 
 
-def authenticate(policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool, now_ms: int) -> Client:
+def is_signed_token(token: str) -> bool:
+    """Return whether a token has the form of a JWT, which is a JSON header and two more parts, all in base64."""
+    return token.startswith("ey") and token.count(".") == 2
+
+
+def authenticate(
+    policy: AccessPolicy | None,
+    token: str | None,
+    *,
+    is_internal_port: bool,
+    now_ms: int,
+    identify_player: Callable[[str], str] | None = None,
+) -> Client:
     """Return the client that presents ``token``, which is None for a request without one.
+
+    ``identify_player`` returns the agent ID of a player token, or raises the reason why that token is not accepted.
 
     Raises Unauthenticated for an invalid token. Treating it as anonymous would hide a revocation from its holder.
     """
@@ -293,11 +329,13 @@ def authenticate(policy: AccessPolicy | None, token: str | None, *, is_internal_
     if token is None:
         return Client(role=Role(policy.clients.anonymous))
     grant = policy.clients.find_grant(token, now_ms=now_ms)
+    if grant is None and policy.players is not None and identify_player is not None and is_signed_token(token):
+        return Client(role=Role.PLAYER, agent_id=identify_player(token))
     if grant is None:
         raise Unauthenticated(
             "the bearer token is not valid for this world: it is mistyped, revoked or expired",
             remedy="get the current token from the world's administrator",
-            reason="invalid_token",
+            reason=INVALID_TOKEN,
         )
     return Client(role=Role(grant.role), token_name=grant.name)
 
@@ -308,6 +346,15 @@ def limit_role(client: Client, limit: Role) -> Client:
     if role is not limit and role in (client.role, Role.NONE):
         return client
     return dataclasses.replace(client, role=role, is_guest=True)
+
+
+def missing_ticket_error() -> Unauthenticated:
+    """Build the error for a guest of a world with player tokens whose link has none."""
+    return Unauthenticated(
+        "each player of this world needs a link of their own",
+        remedy="ask the host for yours, which `agentworld share --player NAME` prints. It ends with #token=",
+        reason="missing_token",
+    )
 
 
 def authorize(client: Client, required: Role) -> None:
@@ -354,7 +401,7 @@ _INTERNAL_REMEDY = (
 def _reader_required(client: Client) -> Unauthenticated | Unauthorized:
     """Build the error for a player on a route that shows the whole world. Clients then switch to the player API."""
     message = f"this request reads the whole world, but the role {client.role.value} can read only an agent's own view"
-    if client.is_guest:
+    if client.is_guest or client.agent_id:
         return Unauthorized(message, remedy="read your own view with `agentworld inspect view`", reason=PLAYER_ROLE)
     kind = Unauthorized if client.token_name else Unauthenticated
     return kind(message, remedy="set AGENTWORLD_TOKEN to a token with the role Read or Submit", reason=PLAYER_ROLE)

@@ -1,4 +1,4 @@
-"""The access file of a protected node, and the TLS contexts that follow from it."""
+"""The access file of a protected node, and the TLS contexts and issuer keys that follow from it."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.metrics import Metrics
+from agentworld_node.players.issuer_keys import IssuerKeys
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +59,7 @@ class AccessFile:
         self._load_problem = ""
         self._file = WatchedFile(str(path), read_access_policy, initial=read_access_policy(path), on_change=self._apply)
         self._load_certificate(self.policy.tls)
+        self.issuer_keys = IssuerKeys(lambda: self.policy.players)
 
     @property
     def policy(self) -> AccessPolicy:

@@ -8,10 +8,10 @@ import ssl
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField, NotAvailable
-from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE, MAX_CA_BUNDLE_BYTES
 from agentworld_core.text_input import decode_text
 
-MAX_BUNDLE_BYTES = 512 * 1024
+MAX_BUNDLE_BYTES = MAX_CA_BUNDLE_BYTES
 """The bundle shares a Secret, which holds 1 MiB, with the credentials of the sinks and the bucket."""
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"

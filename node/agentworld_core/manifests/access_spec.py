@@ -1,13 +1,16 @@
-"""The sections ``spec.gateway.tls`` and ``spec.gateway.access`` of a World: its certificate and its bearer tokens."""
+"""The sections ``spec.gateway.tls`` and ``spec.gateway.access`` of a World: its certificate and its clients."""
 
 from __future__ import annotations
 
+import dataclasses
+import re
+from collections.abc import Mapping
 from typing import Annotated, ClassVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretEntry, SecretName
-from agentworld_core.manifests.fields import Rule, choice, duration, integer, items, matching, section
+from agentworld_core.manifests.fields import Rule, choice, duration, integer, items, matching, section, string_map, text
 
 MAX_TOKENS = 64
 INTERNAL_PORT = 8081
@@ -19,6 +22,16 @@ _token_name = matching(
     "use up to 40 lower-case letters, digits and '-', such as team",
     limit=40,
 )
+
+
+_PORT_AND_PATH = r"(:[0-9]{1,5})?(/[^?#\s]*)?"
+_ISSUER_PATTERN = rf"(https://[^/?#@:\s]+|http://(127\.0\.0\.1|localhost)){_PORT_AND_PATH}"
+DISCOVERY_PATH = "/.well-known/openid-configuration"
+
+
+def is_secure_url(url: str) -> bool:
+    """Return whether signing keys may be fetched from a URL: it uses HTTPS, or does not leave the machine."""
+    return re.fullmatch(_ISSUER_PATTERN, url.partition("?")[0]) is not None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,6 +81,51 @@ class TokenSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
+class PlayersSpec:
+    """The signed tokens (JWT) that bind a client to one agent. Tickets are always accepted."""
+
+    RULES: ClassVar = (
+        Rule(
+            "has(self.issuer) == has(self.audience) && has(self.issuer) == (has(self.claims) && size(self.claims) > 0)",
+            "set issuer, audience and claims together. To admit every account of the issuer, use claims: {sub: '*'}",
+        ),
+    )
+
+    #: URL of an OpenID Connect provider or of the cluster's ServiceAccount issuer, exactly as in the claim iss of its
+    #: tokens. The agent ID of such a token is derived from its claims iss and sub.
+    issuer: Annotated[
+        str,
+        matching(
+            _ISSUER_PATTERN,
+            "is not the URL of an issuer",
+            "use https://host/path, without a query. Only 127.0.0.1 and localhost may use http://",
+            limit=512,
+        ),
+    ] = ""
+    #: Value that the claim aud must contain. Use a value that no other World or service accepts. Required with issuer.
+    audience: Annotated[str, text(256)] = ""
+    #: Claims that a token must have, such as groups: players. A claim matches if it equals the value, or is a list that
+    #: contains it. One * in a value matches any text, and a dot in a name selects a nested claim. Required with issuer.
+    claims: Annotated[Mapping[str, str], string_map(512)] = dataclasses.field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if self.issuer.endswith(DISCOVERY_PATH):
+            remedy = f"use {self.issuer.removesuffix(DISCOVERY_PATH)}"
+            raise InvalidField("is the URL of the issuer's discovery document", field="issuer", remedy=remedy)
+        if not self.issuer and (self.audience or self.claims):
+            raise InvalidField("is required with audience and claims", field="issuer", remedy="set it, or remove them")
+        if self.issuer and not self.audience:
+            remedy = "set it to the claim aud of the tokens, which is usually the client ID at the provider"
+            raise InvalidField("is required with issuer", field="audience", remedy=remedy)
+        if self.issuer and not self.claims:
+            remedy = "say who may play, as in {groups: players}. To admit every account of the issuer, use {sub: '*'}"
+            raise InvalidField("is required with issuer", field="claims", remedy=remedy)
+        for name, pattern in self.claims.items():
+            if pattern.count("*") > 1:
+                raise InvalidField("may contain only one *", field=f"claims.{name}", value=pattern)
+
+
+@dataclass(frozen=True, kw_only=True)
 class AccessSpec:
     """The roles of the clients of gateways and observers."""
 
@@ -77,14 +135,41 @@ class AccessSpec:
             "anonymous must be None or Player if a token has the role Player, or its holders could read everything",
             ".anonymous",
         ),
+        Rule(
+            "!has(self.players) || self.anonymous == 'None'",
+            "anonymous must be None with players, or a player could escape its agent by sending no token",
+            ".anonymous",
+        ),
+        Rule(
+            "!(has(self.players) && has(self.tokens) && self.tokens.exists(t, t.role == 'Player'))",
+            "remove the tokens with the role Player, because their holders could take the IDs of players",
+            ".tokens",
+        ),
     )
 
     #: Role of clients without a token. None rejects their requests. The other roles are those of tokens.
     anonymous: Annotated[str, choice("None", "Read", "Submit", "Player")] = "None"
     #: Bearer tokens that clients can present. Removing a token from the list revokes it, also on open event streams.
     tokens: Annotated[tuple[TokenSpec, ...], items(section(TokenSpec), MAX_TOKENS, unique_by=["name"])] = ()
+    #: Accept signed tokens that give the role Player for one agent ID each. {} accepts only tickets, which `agentworld
+    #: share --player` signs with the key in the Secret <world>-tickets. Deleting that Secret revokes all tickets.
+    #: Requires spec.network.peers to be Members, and excludes anonymous roles and tokens with the role Player.
+    players: PlayersSpec | None = None
 
     def __post_init__(self) -> None:
+        if self.players is not None and self.anonymous != "None":
+            raise InvalidField(
+                "lets a player escape its agent by sending no token",
+                field="anonymous",
+                value=self.anonymous,
+                remedy="set it to None, and give spectators a token with the role Read",
+            )
+        if self.players is not None and (shared := [token.name for token in self.tokens if token.role == "Player"]):
+            raise InvalidField(
+                f"has the token {shared[0]} with the role Player, whose holders could take the IDs of players",
+                field="tokens",
+                remedy="remove it, and give each of its holders a ticket for the ID that it already has",
+            )
         if self.anonymous in ("Read", "Submit") and self.has_players:
             raise InvalidField(
                 "lets the holders of a Player token read the whole world, by sending no token",
@@ -96,4 +181,4 @@ class AccessSpec:
     @property
     def has_players(self) -> bool:
         """Whether any client has the role Player."""
-        return "Player" in (self.anonymous, *(token.role for token in self.tokens))
+        return self.players is not None or "Player" in (self.anonymous, *(token.role for token in self.tokens))

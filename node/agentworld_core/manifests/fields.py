@@ -405,6 +405,11 @@ def object_annotations(*reserved: str) -> Check:
     return _string_map("annotations", 4096, reserved)
 
 
+def string_map(limit: int) -> Check:
+    """Return a check for a mapping of any names to strings of at most ``limit`` characters."""
+    return _string_map("entries", limit, ())
+
+
 def _string_map(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
     """Return a check for a mapping of strings to strings. Only the CRD enforces ``limit``, the length of a value."""
 

@@ -9,6 +9,7 @@ from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.fields import entry_name, object_name
 
 CA_BUNDLE_FIELD = "spec.trust.caBundle"
+MAX_CA_BUNDLE_BYTES = 512 * 1024
 CA_BUNDLE_FILE = "ca-bundle.pem"
 """The bundle's name in a node's secrets directory. All other names in that directory contain an underscore."""
 

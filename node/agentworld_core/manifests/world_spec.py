@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_peer_id
-from agentworld_core.manifests.access_spec import INTERNAL_PORT, AccessSpec, TlsSpec
+from agentworld_core.manifests.access_spec import INTERNAL_PORT, AccessSpec, PlayersSpec, TlsSpec
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
 from agentworld_core.manifests.exposure_spec import (
@@ -488,6 +488,11 @@ class GatewaySpec(FollowerSpec):
     #: With spec.gateway.tls, most Gateways also need a BackendTLSPolicy, which you create.
     http_route: HttpRouteSpec | None = None
 
+    @property
+    def players(self) -> PlayersSpec | None:
+        """The settings of player tokens, or None if the World accepts none."""
+        return self.access.players if self.access else None
+
 
 @dataclass(frozen=True, kw_only=True)
 class ObserversSpec(FollowerSpec):
@@ -648,7 +653,7 @@ class WorldSpec:
         ),
         Rule(
             "!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == 'Members')"
-            " || (self.gateway.access.anonymous != 'Player'"
+            " || (self.gateway.access.anonymous != 'Player' && !has(self.gateway.access.players)"
             " && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t, t.role == 'Player')))",
             "the role Player requires spec.network.peers: Members, because any other node could read the whole world",
             ".network.peers",

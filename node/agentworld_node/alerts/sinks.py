@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import datetime
 import functools
 import hmac
-import ipaddress
 import json
 import logging
 import re
-import socket
 import urllib.parse
 import urllib.request
 from collections import Counter
@@ -31,6 +28,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, SecretEntry, SinkSpec, WebSink
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD
 from agentworld_core.planning.node_config import LeaseConfig
+from agentworld_node.util.proxies import host_and_port, proxy_for
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +42,6 @@ MIN_SECRET_LENGTH = 8
 
 Shorter parts are ordinary words, such as ``alerts``, that any response may contain.
 """
-DNS_TIMEOUT_SECONDS = 5.0
 """The timeout for resolving a sink's host name. Behind a proxy, an external name may never resolve."""
 SIGNATURE_HEADER = "Agentworld-Signature"
 ALERTMANAGER_TTL_MS = 300_000
@@ -193,8 +190,8 @@ def _format_time(milliseconds: int) -> str:
 
 async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int, *, secrets: Path) -> None:
     """POST a JSON body, and raise SinkFailed unless the response has a 2xx status and is not an HTML page."""
-    server, proxy = _host_and_port(url), await _proxy_for(url)
-    target = server if proxy is None else f"{server} via the proxy {_host_and_port(proxy)}"
+    server, proxy = host_and_port(url), await proxy_for(url)
+    target = server if proxy is None else f"{server} via the proxy {host_and_port(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
     try:
         ca_bundle = read_ca_bundle(secrets)
@@ -241,17 +238,12 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
 # the host and port of a URL.
 
 
-def _host_and_port(url: str) -> str:
-    """Return the host and port of a URL, without its credentials, path or query."""
-    return re.split("[/?#]", url.partition("://")[2], maxsplit=1)[0].rpartition("@")[2]
-
-
 def _redact_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
     """Redact the parts of the request's URL and header values that a server has echoed in ``text``.
 
     Credentials, paths, queries and headers can all contain secrets.
     """
-    before, _, after = url.partition(_host_and_port(url))
+    before, _, after = url.partition(host_and_port(url))
     basic_auth = base64.b64encode(urllib.parse.unquote(before.partition("://")[2].rstrip("@")).encode()).decode()
     candidates = [
         *re.split("[/?#&=@:]+", before + after),
@@ -264,32 +256,3 @@ def _redact_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
     for part in sorted(parts, key=len, reverse=True):
         text = text.replace(part, "…")
     return text
-
-
-async def _proxy_for(url: str) -> str | None:
-    """Return the proxy that the environment configures for a URL, or None to connect directly.
-
-    Internal hosts are always contacted directly.
-    """
-    scheme, host = url.partition("://")[0], re.sub(":[0-9]*$", "", _host_and_port(url)).strip("[]")
-    proxies = urllib.request.getproxies()
-    proxy = proxies.get(scheme) or proxies.get("all")
-    if not proxy or urllib.request.proxy_bypass(host) or await _is_internal_host(host):
-        return None
-    return proxy if "://" in proxy else f"http://{proxy}"
-
-
-async def _is_internal_host(host: str) -> bool:
-    """Return whether a host is this machine, is on a private network, or is a Service of the Kubernetes cluster."""
-    if "." not in host and ":" not in host:
-        return True
-    for name in (host, f"{host}.svc"):
-        try:
-            async with asyncio.timeout(DNS_TIMEOUT_SECONDS):
-                address_infos = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except OSError:
-            continue  # the proxy may still be able to resolve it
-        addresses = [ipaddress.ip_address(str(address[0]).partition("%")[0]) for *_, address in address_infos]
-        if name != host or not all(address.is_global for address in addresses):
-            return True
-    return False

@@ -1,25 +1,30 @@
 """The guard, which authenticates every HTTP request and checks it against the role that its route requires.
 
 The decisions are in ``agentworld_core.access``. A route that declares no role is refused to everyone. The guard also
-checks the requests in progress again every second, so that revoking a token ends its event streams.
+checks the requests in progress again every second, so that revoking a token or banning its agent ends its streams.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+import functools
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from aiohttp import web
 
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import (
+    AGENT_BANNED,
+    PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
+    AccessPolicy,
     Client,
     Role,
     authenticate,
     authorize,
     limit_role,
+    missing_ticket_error,
     parse_bearer_token,
 )
 from agentworld_core.dataclass import dataclass
@@ -29,6 +34,7 @@ from agentworld_node.api.connections import Connection, connection_of
 from agentworld_node.api.requests import Handler
 from agentworld_node.api.tls import tls_required_error
 from agentworld_node.metrics import Metrics
+from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, issuer_unavailable_error
 from agentworld_node.util.aio import sleep_aligned
 
 RECHECK_INTERVAL_SECONDS = 1.0
@@ -45,6 +51,7 @@ class _Attempt:
 
     required: Role
     token: str | None = dataclasses.field(repr=False)
+    guest_token: str | None = dataclasses.field(repr=False)
     role_limit: Role | None
     is_internal_port: bool
     is_encrypted: bool
@@ -56,10 +63,19 @@ class Guard:
     Without an access file, every client may use every route, unless a proxy limits its role.
     """
 
-    def __init__(self, roles: Mapping[Any, Role], access: AccessFile | None, metrics: Metrics):
+    def __init__(
+        self,
+        roles: Mapping[Any, Role],
+        access: AccessFile | None,
+        metrics: Metrics,
+        *,
+        is_banned: Callable[[str], bool],
+    ):
         self._roles = roles
         self._access = access
         self._metrics = metrics
+        self._is_banned = is_banned
+        self._players = None if access is None else PlayerVerifier(access.issuer_keys)
         # The requests in progress are grouped, so that thousands of streams with one token need only one check.
         self._in_progress: dict[_Attempt, set[Connection]] = {}
 
@@ -70,7 +86,11 @@ class Guard:
         client = None
         try:
             attempt = self._describe(request, connection)
-            client = self._identify(attempt)
+            try:
+                client = self._identify(attempt)
+            except UnknownSigningKey:
+                await self._refresh_issuer_keys(connection)
+                client = self._identify(attempt)
             authorize(client, attempt.required)
         except AgentWorldError as error:
             self._metrics.count("agentworld_http_denied_total", code=error.code)
@@ -113,6 +133,16 @@ class Guard:
                     for connection in list(connections):
                         connection.abort()
 
+    async def fetch_issuer_keys(self) -> None:
+        """Keep the signing keys of the players' issuer up to date, until canceled."""
+        if self._access is not None:
+            await self._access.issuer_keys.run()
+
+    async def _refresh_issuer_keys(self, connection: Connection) -> None:
+        async with connection.while_connected():
+            if self._access is None or not await self._access.issuer_keys.refresh():
+                raise issuer_unavailable_error() from None
+
     def _describe(self, request: web.Request, connection: Connection) -> _Attempt:
         # For an unknown path or method, aiohttp's own handler raises 404 or 405, which reveals nothing.
         required = Role.NONE if request.match_info.http_exception else self._roles.get(request.match_info.handler)
@@ -124,6 +154,7 @@ class Guard:
         return _Attempt(
             required=required,
             token=parse_bearer_token(request.headers.get("Authorization", "")),
+            guest_token=request.headers.get(PLAYER_TOKEN_HEADER),
             role_limit=_ROLE_LIMITS[limit] if limit else None,
             is_internal_port=connection.is_internal,
             is_encrypted=request.get_extra_info("ssl_object") is not None,
@@ -134,5 +165,31 @@ class Guard:
         policy = None if self._access is None else self._access.policy
         if policy is not None and policy.tls is not None and not attempt.is_encrypted:
             raise tls_required_error()  # the connection was opened before TLS was turned on
-        client = authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port, now_ms=unix_ms())
-        return client if attempt.role_limit is None else limit_role(client, attempt.role_limit)
+        client = self._authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port)
+        if attempt.role_limit is not None:
+            client = limit_role(client, attempt.role_limit)
+        if policy is not None and policy.players is not None and client.role is Role.PLAYER and not client.agent_id:
+            client = self._identify_guest(policy, attempt)
+        if client.agent_id and attempt.required is not Role.NONE and self._is_banned(client.agent_id):
+            remedy = "ask the world's administrator, who can lift the ban"
+            raise Unauthorized(f"{client.agent_id} is banned from this world", remedy=remedy, reason=AGENT_BANNED)
+        return client
+
+    def _identify_guest(self, policy: AccessPolicy, attempt: _Attempt) -> Client:
+        """Return the holder of a share link to play, in a world with player tokens. The link alone names no agent."""
+        if attempt.guest_token is None and attempt.required is Role.NONE:
+            return Client(role=Role.NONE, is_guest=True)
+        if attempt.guest_token is None:
+            raise missing_ticket_error()
+        guest = self._authenticate(policy, attempt.guest_token, is_internal_port=False)
+        if not guest.agent_id:
+            raise missing_ticket_error()
+        return limit_role(guest, Role.PLAYER)
+
+    def _authenticate(self, policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool) -> Client:
+        now_ms, identify_player = unix_ms(), None
+        if self._players is not None and policy is not None and policy.players is not None:
+            identify_player = functools.partial(self._players.identify, policy.players, now_ms=now_ms)
+        return authenticate(
+            policy, token, is_internal_port=is_internal_port, now_ms=now_ms, identify_player=identify_player
+        )

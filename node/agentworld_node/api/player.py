@@ -25,7 +25,7 @@ from agentworld_client.player_requests import (
 )
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import visible_receipt
-from agentworld_core.access import Role
+from agentworld_core.access import Client, Role, other_agent_error
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import check_hash
 from agentworld_core.ordering.mempool import RETRY_AFTER_MS
@@ -64,6 +64,8 @@ async def world(request: web.Request) -> web.Response:
             paused=node.time_control.state.paused,
             description=await reads.description(chain),
         )
+        if agent_id := _client_of(request).agent_id:
+            fields["agent_id"] = agent_id
         return await compressed_json_response(request, json.dumps(fields).encode())
 
 
@@ -77,31 +79,36 @@ async def agent(request: web.Request) -> web.Response:
 
 async def view(request: web.Request) -> web.Response:
     """Get the current observation of the signing agent: the results of the modules' views, and its own rows."""
-    return await request.app[PLAYER_READS].view(request, _authenticate(request))
+    requester = _authenticate(request)
+    response = await request.app[PLAYER_READS].view(request, requester.agent_id)
+    _check_key(request, requester)
+    return response
 
 
 async def rows(request: web.Request) -> web.Response:
     """List the rows of a table that the signing agent may see."""
     table, prefix, after = (_query_key(request, name) for name in ("table", "prefix", "after"))
     limit = query_integer(request, "limit", DEFAULT_ROWS, 1, MAX_ROWS)
-    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
+    reads, requester = request.app[PLAYER_READS], _authenticate(request)
     if not table:
         raise InvalidField("is required", field="table", remedy="use one of the tables that /v1/player/view lists")
     async with reads.limits.large_response(request):
-        body = await reads.rows(agent_id, table, prefix=prefix, after=after, limit=limit)
+        body = await reads.rows(requester.agent_id, table, prefix=prefix, after=after, limit=limit)
+        _check_key(request, requester)
         return await compressed_json_response(request, body)
 
 
 async def events(request: web.Request) -> web.Response:
     """List the events that the signing agent may see, and with ``wait_s``, wait for the first one."""
     start, deadline = query_integer(request, "from", 1, 1, MAX_HEIGHT), _poll_deadline(request)
-    reads, agent_id = request.app[PLAYER_READS], _authenticate(request)
+    reads, requester = request.app[PLAYER_READS], _authenticate(request)
     ledger = reads.node.ledger
     while True:
         may_wait = await _wait_for_block(request, start, deadline=deadline)
         async with reads.limits.large_response(request, is_slow=start < ledger.first_height):
             height = ledger.height
-            texts, start = await reads.events(agent_id, start, last=height)
+            texts, start = await reads.events(requester.agent_id, start, last=height)
+            _check_key(request, requester)
             if texts or start <= height or not may_wait:
                 body = f'{{"events":[{",".join(texts)}],"next":{start},"height":{height}}}'
                 return await compressed_json_response(request, body.encode())
@@ -118,16 +125,32 @@ async def receipt(request: web.Request) -> web.Response:
 def _verify(request: web.Request) -> Requester:
     ledger = request.app[PLAYER_READS].node.ledger
     ledger.check_executes()
-    return verify_request(
+    requester = verify_request(
         request.headers, ledger.genesis.world_id, path=request.path, query=request.query, now_ms=unix_ms()
     )
+    if error := other_agent_error(_client_of(request), requester.agent_id):
+        raise error
+    return requester
 
 
-def _authenticate(request: web.Request) -> str:
-    """Return the id of the registered agent whose key has signed the request. An id never changes its key."""
+def _client_of(request: web.Request) -> Client:
+    return connection_of(request).client or Client(role=Role.NONE)
+
+
+def _authenticate(request: web.Request) -> Requester:
+    """Return the registered agent whose current key has signed the request."""
     requester = _verify(request)
+    _check_key(request, requester)
+    return requester
+
+
+def _check_key(request: web.Request, requester: Requester) -> None:
+    """Raise Unauthorized unless the key still owns the agent.
+
+    Handlers call this again after they have read the data. A request can wait for many blocks, and a key that was
+    replaced meanwhile must not see them.
+    """
     check_key(request.app[PLAYER_READS].node.ledger.chain.tree, requester)
-    return requester.agent_id
 
 
 def _query_key(request: web.Request, name: str) -> str:

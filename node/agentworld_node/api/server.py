@@ -49,6 +49,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.signing import unsigned_id
+from agentworld_core.world.agent_keys import is_banned
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.service import AlertService
@@ -150,7 +151,12 @@ def build_app(node: Node) -> web.Application:
     }
     host_check = build_host_check(node.config.http_host, node.settings_file)
     operations = (*OPERATIONS, OPENAPI_OPERATION)
-    guard = Guard({operation.route.handler: operation.role for operation in operations}, node.access_file, node.metrics)
+    guard = Guard(
+        {operation.route.handler: operation.role for operation in operations},
+        node.access_file,
+        node.metrics,
+        is_banned=lambda agent_id: node.ledger.executes and is_banned(node.ledger.chain.tree, agent_id),
+    )
     limits, query_check = ApiLimits(), build_query_check(query_parameters)
     middlewares = [bounded_memory, errors_as_json, host_check, guard.check, limits.count_agent_requests, query_check]
     app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
@@ -165,7 +171,7 @@ def build_app(node: Node) -> web.Application:
     reader_monitor = StalledReaderMonitor()
     app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control, guard.add_headers))
     background_tasks = (reader_monitor.watch, subscribers.deliver_blocks, subscribers.trigger_keepalives)
-    app.cleanup_ctx.extend(map(while_serving, (*background_tasks, guard.end_revoked_requests)))
+    app.cleanup_ctx.extend(map(while_serving, (*background_tasks, guard.end_revoked_requests, guard.fetch_issuer_keys)))
     app.on_shutdown.append(_end_waiting_requests)
     app.add_routes(operation.route for operation in operations)
     return app

@@ -116,6 +116,7 @@ class StatusReporter:
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
             access_revision="" if node.access is None else node.access.revision,
+            issuer_problem="" if node.access_file is None else node.access_file.issuer_keys.problem,
         )
 
     def _active_modules(self) -> tuple[ActiveModule, ...]:

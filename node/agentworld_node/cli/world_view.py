@@ -193,7 +193,7 @@ def print_world(state: WorldState) -> None:
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
-    print_links(state.shared, has_secrets=state.may_have_secrets, qr_code=False)
+    print_links(state.shared, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets, qr_code=False)
     for module in state.modules:
         for change in module.for_clients:
             console.print(f"for clients: {change}", markup=False)
@@ -218,6 +218,9 @@ def print_access(state: WorldState) -> None:
     else:
         tls = f"Secret {certificate['secretName']}, no usable certificate"
     pairs = [("TLS", tls), ("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
+    if "players" in access:
+        issuer = access["players"].get("issuer")
+        pairs.append(("players", f"tickets, and tokens of {issuer}" if issuer else "tickets"))
     for token in access.get("tokens", ()):
         parts = [token["role"], token.get("file") or f"Secret {token['secretName']}"]
         if not token["accepted"]:
@@ -228,35 +231,50 @@ def print_access(state: WorldState) -> None:
     print_pairs("Access", pairs)
 
 
-def print_links(links: Mapping[str, str], *, has_secrets: bool, qr_code: bool = True) -> None:
+def print_links(links: Mapping[str, str], *, has_secrets: bool, has_tickets: bool, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the link to play and usage hints.
 
-    If the rules have secrets, the link to play is the one with the role Player.
+    If the rules have secrets, the link to play is the one with the role Player. In a world with tickets, that link
+    works only together with a ticket, so it is left out.
     """
     if not links:
         return
-    if has_secrets:
+    if has_tickets:
+        links = {**links, "player": "run `agentworld share --player ID` for each player"}
+        watch_label = "shows all secrets" if has_secrets else "to watch"
+        names = {"player": "to play", "look": watch_label, "play": "shows all, can take any free ID"}
+    elif has_secrets:
         names = {"player": "to play", "look": "shows all secrets", "play": "shows all secrets, can act"}
     else:
         names = {"play": "to play", "player": "own view", "look": "to watch"}
     names |= {"fingerprint": "SHA-256", "to": "proxy to"}
     print_pairs("Invite others", [(label, links[name]) for name, label in names.items() if name in links])
-    if qr_code:
-        import segno
-
-        rows = [*segno.make_qr(links["player" if has_secrets else "play"], error="L").matrix_iter(border=4)]
+    if qr_code and not has_tickets:
         console.print("Scan to play:")
-        for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
-            # Each character covers two rows of the code. We draw the light cells, so that the code also scans on a dark
-            # background without colors.
-            line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
-            console.print(line, style="bright_white on black", no_wrap=True)
+        print_qr_code(links["player" if has_secrets else "play"])
     if qr_code and "fingerprint" in links:
-        console.print(
-            "Browsers show a one-time warning because the certificate is self-signed."
-            " Its SHA-256 fingerprint is shown above."
-        )
-        _print_addresses(urlsplit(links["play"]).hostname)
+        print_certificate_note(links, "shown above")
+
+
+def print_qr_code(link: str) -> None:
+    """Print a link as a QR code."""
+    import segno
+
+    rows = [*segno.make_qr(link, error="L").matrix_iter(border=4)]
+    for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
+        # Each character covers two rows of the code. We draw the light cells, so that the code also scans on a dark
+        # background without colors.
+        line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
+        console.print(line, style="bright_white on black", no_wrap=True, crop=False, overflow="ignore")
+
+
+def print_certificate_note(links: Mapping[str, str], fingerprint: str) -> None:
+    """Explain the self-signed certificate and the address of share links. ``fingerprint`` ends the sentence."""
+    console.print(
+        "Browsers show a one-time warning because the certificate is self-signed."
+        f" Its SHA-256 fingerprint is {fingerprint}."
+    )
+    _print_addresses(urlsplit(links["play"]).hostname)
 
 
 def _print_addresses(host: str | None) -> None:

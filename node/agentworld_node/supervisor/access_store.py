@@ -7,22 +7,38 @@ in one file, so that a step of a rotation is atomic. ``tokens/<name>`` is a copy
 from __future__ import annotations
 
 import json
+import logging
 import secrets
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.util.ca_bundle import read_ca_bundle
 from agentworld_client.util.own_files import delete_own
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
 from agentworld_control.access_status import access_status
 from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
+from agentworld_control.tickets import TicketKey
 from agentworld_core.access import AccessPolicy
+from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.access_secrets import read_access_secrets
 from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
 from agentworld_node.supervisor.world_dir import WorldDir
+
+log = logging.getLogger(__name__)
+
+TICKET_KEY_FILE = f"{ACCESS_DIR}/ticket-key"
+
+
+def read_ticket_key(folder: Path) -> TicketKey | None:
+    """Return the ticket key in a world directory, or None if it is missing or damaged."""
+    try:
+        return TicketKey.parse((folder / TICKET_KEY_FILE).read_bytes())
+    except FileNotFoundError:
+        return None
 
 
 class AccessStore:
@@ -50,6 +66,8 @@ class AccessStore:
             ),
             revisions=revisions,
             may_close_peers=may_close_peers,
+            ticket_key=self._update_ticket_key(world),
+            ca_bundle=self._read_ca_bundle(world),
         )
         plan = self._plan(inputs, now_ms=now_ms)
         for name in plan.deletes:
@@ -94,6 +112,30 @@ class AccessStore:
         self._internal_key = stored.secret if stored else self._internal_key or secrets.token_hex(32)
         self._world_dir.write(self._world_dir.folder / INTERNAL_KEY_FILE, f"{self._internal_key}\n".encode())
         return self._internal_key
+
+    def revoke_tickets(self) -> None:
+        """Delete the ticket key. The next update generates another one if the World accepts player tokens."""
+        (self._world_dir.folder / TICKET_KEY_FILE).unlink(missing_ok=True)
+
+    def _update_ticket_key(self, world: World) -> str:
+        """Create or delete the ticket key as the World requires. Return its public half, or an empty string."""
+        if world.spec.gateway.players is None:
+            self.revoke_tickets()
+            return ""
+        key = read_ticket_key(self._world_dir.folder) or TicketKey.generate()
+        self._world_dir.write(self._world_dir.folder / TICKET_KEY_FILE, f"{key.secret}\n".encode())
+        return key.public_key
+
+    def _read_ca_bundle(self, world: World) -> str:
+        players = world.spec.gateway.players
+        if players is None or not players.issuer or world.spec.trust.entry is None:
+            return ""
+        try:
+            return read_ca_bundle(self._world_dir.secrets_folder)
+        except NotAvailable as error:
+            # Raising would keep tokens from being revoked. The nodes report that they do not trust the issuer.
+            log.debug("leaving the CA bundle out of the access policy: %s", error)
+            return ""
 
     def _save_token_files(self, generated: Mapping[str, SecretData]) -> None:
         for name, data in generated.items():

@@ -32,7 +32,9 @@ DATA_FILES = (
 """The paths in a node's data directory."""
 DEPLOYMENT_FILES = written(rf"record\.json|{BUILD_FILE}") + "|download/" + written(rf"{ID_PATTERN}\.(wasm|json)")
 """The paths in the directory of one WorldModule."""
-ACCESS_FILES = "access/" + written(r"access\.json|tokens\.json|internal-key") + "|tokens/" + written(ID_PATTERN)
+ACCESS_FILES = (
+    "access/" + written(r"access\.json|tokens\.json|(internal|ticket)-key") + "|tokens/" + written(ID_PATTERN)
+)
 
 TOP_LEVEL_NAMES = "|".join(
     [

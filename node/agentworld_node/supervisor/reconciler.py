@@ -10,9 +10,11 @@ successor continues from the files in the world directory and the statuses of th
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import logging
 import shlex
+import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -52,6 +54,9 @@ from agentworld_node.supervisor.status_poller import StatusPoller
 from agentworld_node.supervisor.world_dir import UNSIGNED_DIR, WorldDir
 
 log = logging.getLogger(__name__)
+
+TICKET_KEY_TIMEOUT_SECONDS = 5.0
+"""How long a request for new links waits for the nodes. A slower node is reported in the condition AccessApplied."""
 
 HEIGHT_SAVE_INTERVAL_MS = 60_000
 """The longest time for which the stored height may lag behind while the world produces blocks."""
@@ -182,7 +187,10 @@ class WorldReconciler:
         result = ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
         if access_plan is None or not spec.is_protected:  # the remaining protected nodes already admit everyone
             return result
-        conditions = access_conditions(spec, access_plan, self._access_revisions(), now_ms=observed.now_ms)
+        issuer_problems = {status.node_id: status.issuer_problem for status in self._poller.reachable()}
+        conditions = access_conditions(
+            spec, access_plan, self._access_revisions(), now_ms=observed.now_ms, issuer_problems=issuer_problems
+        )
         return dataclasses.replace(
             result, access=self.describe_access(access_plan), access_conditions=tuple(conditions)
         )
@@ -196,6 +204,17 @@ class WorldReconciler:
         followers = [node_id for node_id in protection if node_id not in self._fleet.validators]
         may_close_peers = all(protection[node_id] for node_id in followers)
         return self._access.update(world, self._access_revisions(), may_close_peers=may_close_peers, now_ms=unix_ms())
+
+    async def revoke_tickets(self) -> None:
+        """Replace the ticket key, and wait a limited time until the nodes that respond enforce the new one."""
+        if self.declared.world.spec.gateway.players is None:
+            return
+        self._access.revoke_tickets()
+        deadline = time.monotonic() + TICKET_KEY_TIMEOUT_SECONDS
+        while (plan := self.update_access()) and time.monotonic() < deadline:
+            if all(revision in (None, plan.policy.revision) for revision in self._access_revisions().values()):
+                return
+            await asyncio.sleep(0.1)
 
     def describe_access(self, plan: AccessPlan | None) -> dict[str, Any]:
         """Return the certificate and tokens of a plan from ``update_access``, for the status of the world."""

@@ -5,7 +5,8 @@ cookie. No client is trusted because of its IP address, so putting another proxy
 the check.
 
 The proxy does not decide which routes a guest may use. It forwards each request with the role of its link as a limit,
-and the gateway's guard applies that role as it applies the role of a token.
+and the gateway's guard applies that role as it applies the role of a token. A guest's ticket is passed on in a
+header of its own, and the guard then limits the guest to the ticket's agent.
 """
 
 from __future__ import annotations
@@ -22,7 +23,15 @@ from aiohttp import web
 from agentworld_client.credentials import Endpoint
 from agentworld_client.player_requests import SIGNATURE_HEADERS
 from agentworld_client.util.clock import unix_ms
-from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, Role, TokenGrant, token_digest
+from agentworld_core.access import (
+    PLAYER_TOKEN_HEADER,
+    ROLE_LIMIT_HEADER,
+    ClientRules,
+    Role,
+    TokenGrant,
+    parse_bearer_token,
+    token_digest,
+)
 from agentworld_core.errors import NotAvailable, Unauthorized
 from agentworld_node.api.connections import (
     READ_BUFFER_BYTES,
@@ -141,6 +150,8 @@ class ShareProxy:
         url = type(request.rel_url)(f"{gateway.url}{path}?{request.rel_url.raw_query_string}", encoded=True)
         headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
         headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: role}
+        if ticket := parse_bearer_token(request.headers.get("Authorization", "")):
+            headers[PLAYER_TOKEN_HEADER] = ticket
         if gateway.credentials.token:
             headers["Authorization"] = f"Bearer {gateway.credentials.token}"
         response, tls = web.StreamResponse(), gateway.credentials.tls or True

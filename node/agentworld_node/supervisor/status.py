@@ -207,6 +207,11 @@ class WorldState:
         """Whether the World sets ``gateway.access``, so that the role of a client depends on its token."""
         return "anonymous" in self.access
 
+    @property
+    def has_tickets(self) -> bool:
+        """Whether the World sets ``gateway.access.players``, so that each player needs a token of its own."""
+        return "players" in self.access
+
     def describe_modules(self, phase: str) -> list[str]:
         """Return the reason and message of each module that is in this phase."""
         return [str(module) for module in self.modules if module.phase == phase]

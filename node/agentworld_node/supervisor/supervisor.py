@@ -110,6 +110,7 @@ class Supervisor:
         self._fleet: Fleet | None = None
         self._share_links = ShareLinks(self._world_dir.folder, self.gateway_endpoint)
         self._share_lock = asyncio.Lock()
+        self._reconciler: WorldReconciler | None = None
 
     def gateway_endpoint(self) -> Endpoint:
         """Return the endpoint at which the supervisor reaches the gateway. Raise NotAvailable before ``run``."""
@@ -122,6 +123,8 @@ class Supervisor:
         async with self._share_lock:
             try:
                 await self._share_links.apply(request)
+                if request.renew and self._reconciler is not None:
+                    await self._reconciler.revoke_tickets()
             finally:
                 self.state = dataclasses.replace(self.state, shared=self._share_links.links)
 
@@ -166,7 +169,7 @@ class Supervisor:
             self._world_dir.save_manifests(self._declared.manifests())
             await self._ensure_shared_genesis(self._declared.topology())
             save_access_secrets(self._world_dir, self._declared.world.spec, secrets or {})
-            reconciler = WorldReconciler(self._world_dir, fleet, self._poller, self._declared)
+            reconciler = self._reconciler = WorldReconciler(self._world_dir, fleet, self._poller, self._declared)
             genesis = reconciler.initialize(modules)
             if isinstance(genesis, Draft):
                 signed = await self._wait_for_signatures(reconciler, fleet, modules, control)

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
+from agentworld_control.tickets import TICKET_KEY_ENTRY, TicketKey, ticket_secret_name
 from agentworld_core.access import ACCESS_FILE, AccessPolicy, InternalKey
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import Metadata
@@ -41,6 +42,12 @@ def internal_secret(world: Metadata, key: str) -> Object:
     return _secret(meta, {INTERNAL_KEY_ENTRY: key.encode()})
 
 
+def ticket_secret(world: Metadata, key: TicketKey) -> Object:
+    """Build the Secret with the key that signs tickets. No pod mounts it."""
+    meta = metadata(world, ticket_secret_name(world.name), component=ACCESS_COMPONENT)
+    return _secret(meta, {TICKET_KEY_ENTRY: key.secret.encode()})
+
+
 def token_secret(world: Metadata, name: str, *, token: str, data: Mapping[str, bytes]) -> Object:
     """Build the Secret of a generated token."""
     meta = metadata(world, name, component=TOKEN_COMPONENT)
@@ -54,7 +61,7 @@ def _secret(meta: Object, data: Mapping[str, bytes]) -> Object:
 
 
 def select_access_secrets(owned_secrets: Mapping[str, Object]) -> dict[str, Object]:
-    """Return the Secrets with the access file and the internal key, by name.
+    """Return the Secrets with the access file, the internal key and the ticket key, by name.
 
     The label decides, because a Secret of ``spec.agentKeySecrets`` may have one of their names.
     """
@@ -78,6 +85,12 @@ def read_internal_key(world: str, owned_secrets: Mapping[str, Object]) -> str:
         return key.secret
     policy = read_policy(world, owned_secrets)
     return "" if policy is None else policy.internal_key
+
+
+def read_ticket_key(world: str, owned_secrets: Mapping[str, Object]) -> TicketKey | None:
+    """Return the ticket key, or None if its Secret is missing or damaged."""
+    secret = select_access_secrets(owned_secrets).get(ticket_secret_name(world), {})
+    return TicketKey.parse(data_of(secret).get(TICKET_KEY_ENTRY, b""))
 
 
 def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:

@@ -222,6 +222,7 @@ def network_policies(
     api_server_ports: Sequence[int] = API_SERVER_PORTS,
     readers: Sequence[Mapping[str, Any]] = (),
     sinks: Sequence[Mapping[str, Any]] = (),
+    issuer: Iterable[Mapping[str, Any]] = (),
     peer_ports: Iterable[int] = (),
     remote_addresses: Iterable[str] = (),
     has_protected_pods: bool = False,
@@ -234,6 +235,7 @@ def network_policies(
 
     - ``readers``: further NetworkPolicy peers that may reach every node, to scrape metrics;
     - ``sinks``: the egress rules for alert sinks and object stores;
+    - ``issuer``: the egress rules for the issuer of the players' tokens, which all nodes get;
     - ``peer_ports``: the peer ports of existing pods, which stay open beside a changed port;
     - ``remote_addresses``: the addresses of other parties' validators;
     - ``has_protected_pods``: whether a pod still has an internal port, which then stays open until it is replaced.
@@ -244,6 +246,7 @@ def network_policies(
     peers = [{"podSelector": {"matchLabels": {WORLD_LABEL: world.name}}}]
     p2p = [_port(number) for number in sorted({world.spec.network.port, *peer_ports})]
     egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(remote_addresses)]
+    egress += [dict(rule) for rule in issuer]
     # The address of the API server is unknown, so the rule can restrict only the ports.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
     monitors = [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)]

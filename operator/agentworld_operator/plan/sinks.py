@@ -7,7 +7,7 @@ Secret that the validators mount, and derives a NetworkPolicy egress rule from e
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -43,6 +43,8 @@ class Sinks:
     secret: Object | None = None
     missing: tuple[str, ...] = ()
     egress: tuple[Rule, ...] = ()
+    issuer_egress: tuple[Rule, ...] = ()
+    """The rules with which all nodes reach the issuer of the players' tokens."""
     bundle_problems: tuple[str, ...] = ()
     """The reason why ``spec.trust.caBundle`` cannot be used, if any."""
 
@@ -51,7 +53,9 @@ def referenced_objects(world: World, restored: RestoreSpec | None = None) -> lis
     """Return the Secrets and CA bundle of a World's sinks and buckets, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
     secrets = [("Secret", namespace, reference.name) for reference in _secret_entries(world, restored)]
-    services = [_service_of(_host_and_port(url)[0], namespace) for url in _urls(world, restored)]
+    services = [
+        _service_of(_host_and_port(url)[0], namespace) for url in (*_urls(world, restored), *_issuer_urls(world))
+    ]
     bundles = [("ConfigMap", namespace, world.spec.trust.entry.name)] if world.spec.trust.entry else []
     return list(dict.fromkeys([*secrets, *bundles, *(reference for reference in services if reference is not None)]))
 
@@ -65,7 +69,7 @@ def plan_sinks(
     bucket that the world was restored from, if that is not its own.
     """
     spec, namespace = world.spec.revocation.delivery, world.metadata.namespace
-    data, missing, egress = {}, [], list[Rule]()
+    data, missing = {}, []
     for entry in _secret_entries(world, restored):
         secret = referenced.get(("Secret", namespace, entry.name))
         value = ((secret or {}).get("data") or {}).get(entry.key)
@@ -81,17 +85,13 @@ def plan_sinks(
             data[bundle_entry.file_name] = objects.to_base64(bundle.encode())
         except InvalidField as error:
             bundle_problems.append(str(error))
-    for url in _urls(world, restored):
-        host, port = _host_and_port(url)
-        rule = _egress_rule(host, port, _service_of(host, namespace), referenced)
-        if rule is not None and rule not in egress:
-            egress.append(rule)
     meta = metadata(world.metadata, objects.sinks_secret(world.name), component="sinks")
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "type": "Opaque", "data": data}
     return Sinks(
         secret=secret if data else None,
         missing=tuple(missing),
-        egress=tuple(egress),
+        egress=_egress_rules(_urls(world, restored), namespace, referenced),
+        issuer_egress=_egress_rules(_issuer_urls(world), namespace, referenced),
         bundle_problems=tuple(bundle_problems),
     )
 
@@ -119,6 +119,24 @@ def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
         # The rule for an external name depends only on the port, so it also covers the regional endpoints.
         urls += [item["value"] for item in variables if item.get("value")] or ["https://sts.amazonaws.com"]
     return urls
+
+
+def _issuer_urls(world: World) -> list[str]:
+    """Return the URL of the players' issuer. Its key set may be on another host, but usually has the same port."""
+    players = world.spec.gateway.players
+    return [players.issuer] if players and players.issuer else []
+
+
+def _egress_rules(
+    urls: Iterable[str], namespace: str, referenced: Mapping[Reference, Object | None]
+) -> tuple[Rule, ...]:
+    rules: list[Rule] = []
+    for url in urls:
+        host, port = _host_and_port(url)
+        rule = _egress_rule(host, port, _service_of(host, namespace), referenced)
+        if rule is not None and rule not in rules:
+            rules.append(rule)
+    return tuple(rules)
 
 
 def _host_and_port(url: str) -> tuple[str, int]:
@@ -150,7 +168,7 @@ def _service_of(host: str, namespace: str) -> Reference | None:
 def _egress_rule(
     host: str, port: int, service: Reference | None, referenced: Mapping[Reference, Object | None]
 ) -> Rule | None:
-    """Return the egress rule that lets validators reach a host, or None for an invalid URL or a missing Service.
+    """Return the egress rule that lets nodes reach a host, or None for an invalid URL or a missing Service.
 
     A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses.
     """

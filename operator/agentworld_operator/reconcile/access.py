@@ -12,6 +12,7 @@ annotation changes again for as long as the node reports an old revision.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import logging
 import re
@@ -24,15 +25,18 @@ from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_
 from agentworld_control.access_status import access_conditions, access_status
 from agentworld_control.access_tokens import SecretData, token_secret_name
 from agentworld_control.conditions import Condition, false
+from agentworld_control.tickets import TicketKey, ticket_secret_name
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.plan import access
 from agentworld_operator.plan.pod_state import is_protected, read_pod_state, rejects_access_file
-from agentworld_operator.plan.sinks import Reference
+from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.cluster_issuer import REFRESH_INTERVAL_MS
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
@@ -58,8 +62,24 @@ class AccessResult:
 
 
 def access_references(world: World) -> list[Reference]:
-    """Return the user's Secrets that hold the certificate and the tokens of a World."""
-    return [("Secret", world.metadata.namespace, name) for name in referenced_secrets(world.spec)]
+    """Return the user's objects that hold the certificate, the tokens and the issuer's CAs of a World."""
+    namespace, bundle = world.metadata.namespace, world.spec.trust.entry
+    bundles = [("ConfigMap", namespace, bundle.name)] if bundle and _issuer_of(world) else []
+    return [*(("Secret", namespace, name) for name in referenced_secrets(world.spec)), *bundles]
+
+
+def _issuer_of(world: World) -> str:
+    players = world.spec.gateway.players
+    return players.issuer if players else ""
+
+
+def _read_ca_bundle(world: World, referenced: Referenced) -> str:
+    """Return the CAs that nodes trust for the players' issuer. The plan of the sinks reports an unusable bundle."""
+    entry = world.spec.trust.entry
+    if entry is not None and _issuer_of(world):
+        with contextlib.suppress(InvalidField):
+            return ca_bundle_of(entry, referenced.get(("ConfigMap", world.metadata.namespace, entry.name)))
+    return ""
 
 
 def parse_access_settings(raw_world: Object) -> World | None:
@@ -68,7 +88,7 @@ def parse_access_settings(raw_world: Object) -> World | None:
     A mistake in another field must not keep a token from being revoked.
     """
     spec = raw_world.get("spec") or {}
-    reduced = {field: spec[field] for field in ("worldId", "paused") if field in spec}
+    reduced = {field: spec[field] for field in ("worldId", "paused", "trust") if field in spec}
     for section, fields in (("gateway", ("tls", "access")), ("network", ("peers", "allowedPeers"))):
         reduced[section] = {field: value for field, value in (spec.get(section) or {}).items() if field in fields}
     try:
@@ -108,12 +128,21 @@ async def reconcile_access(
     if not world.spec.is_protected:
         return AccessResult(due_ms=tuple(due_ms))
     too_old = [name for name, pod in applier.children.get("Pod", {}).items() if rejects_access_file(pod)]
-    applied, *others = access_conditions(world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old)
+    issuer_problems = {name: status.issuer_problem for name, status in reports.statuses.items()}
+    applied, *others = access_conditions(
+        world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old, issuer_problems=issuer_problems
+    )
+    cluster_issuer = scope.context.cluster_issuer.url
+    names_cluster = _issuer_of(world).startswith("https://kubernetes.default") and cluster_issuer != _issuer_of(world)
+    if applied.reason == "IssuerUnavailable" and cluster_issuer and names_cluster:
+        applied = dataclasses.replace(applied, message=f"{applied.message}. This cluster's issuer is {cluster_issuer}")
     status = access_status(world.spec, plan)
     if plan.policy != access.read_policy(world.name, applier.owned("Secret")):
         applied, status = _explain_unwritten(world), scope.stored_status.get("access") or {}
     if plan.due_ms is not None:
         due_ms.append(plan.due_ms)
+    if _issuer_of(world):
+        due_ms.append(scope.now_ms + REFRESH_INTERVAL_MS)
     return AccessResult(conditions=(applied, *others), status=status, due_ms=tuple(due_ms))
 
 
@@ -195,17 +224,30 @@ class _AccessWriter:
             world_name=world.name,
             spec=world.spec,
             internal_key=access.read_internal_key(world.name, owned) or secrets.token_hex(32),
-            referenced={key[2]: data_of(live) for key in access_references(world) if (live := referenced.get(key))},
+            referenced={
+                key[2]: data_of(live)
+                for key in access_references(world)
+                if key[0] == "Secret" and (live := referenced.get(key))
+            },
             generated={},
             previous=access.read_policy(world.name, owned),
             revisions=revisions,
             may_close_peers=may_close_peers,
+            ca_bundle=_read_ca_bundle(world, referenced),
         )
         self._unwritable: dict[str, str] = {}
 
     def plan(self) -> AccessPlan:
         generated = {name: data_of(secret) for name, secret in _generated_secrets(self._applier).items()}
-        inputs = dataclasses.replace(self._inputs, generated=generated, unwritable=self._unwritable)
+        ticket_key = access.read_ticket_key(self._world.name, self._applier.owned("Secret"))
+        previous = self._inputs.previous.players if self._inputs.previous else None
+        inputs = dataclasses.replace(
+            self._inputs,
+            generated=generated,
+            unwritable=self._unwritable,
+            ticket_key=ticket_key.public_key if ticket_key else "",
+            issuer_keys=self._context.cluster_issuer.key_set_of(_issuer_of(self._world), previous),
+        )
         return plan_access(inputs, now_ms=self._context.now_ms(), random_bytes=secrets.token_bytes)
 
     async def write(self) -> AccessPlan:
@@ -213,6 +255,13 @@ class _AccessWriter:
 
         A token whose Secret cannot be written is planned again without the change, so that the other edits apply.
         """
+        if _issuer_of(self._world):
+            await self._context.cluster_issuer.refresh(self._context.kube, now_ms=self._context.now_ms())
+        try:
+            await self._update_ticket_key()
+        except KubernetesError as error:
+            # The plan reports a missing key, and the other edits must still apply.
+            log.warning("failed to update Secret %s: %s", ticket_secret_name(self._world.name), error)
         plan = self.plan()
         while failures := await self._write_tokens(plan):
             self._unwritable |= failures
@@ -226,6 +275,24 @@ class _AccessWriter:
         await self._ensure(access.access_secret(self._world.metadata, plan.policy))
         await self._ensure(access.internal_secret(self._world.metadata, plan.policy.internal_key))
         return plan
+
+    async def _update_ticket_key(self) -> None:
+        """Create the ticket key if the World needs one, and delete it otherwise, so that old tickets stay revoked.
+
+        A user's Secret with its name is not recorded as foreign, which would keep the operator from creating any pod.
+        """
+        name = ticket_secret_name(self._world.name)
+        live = _access_secrets(self._applier).get(name)
+        if self._world.spec.gateway.players is None:
+            if live is not None:
+                await self._applier.delete(live)
+            return
+        stored = access.read_ticket_key(self._world.name, self._applier.owned("Secret"))
+        desired = access.ticket_secret(self._world.metadata, stored or TicketKey.generate())
+        if live is not None:
+            await self._applier.ensure(desired)
+        elif await self._context.kube.get("Secret", self._world.metadata.namespace, name) is None:
+            await self._applier.create(desired)
 
     async def _ensure(self, desired: Object) -> None:
         name = name_of(desired)

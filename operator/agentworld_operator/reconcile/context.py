@@ -23,6 +23,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.apply import AppliedVersions
+from agentworld_operator.reconcile.cluster_issuer import ClusterIssuer
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
 
@@ -116,7 +117,7 @@ class Context:
     """The clients, settings and in-memory state that reconciles use.
 
     None of the state is persistent, and a reconcile must work without it after a restart of the operator. The
-    controller gives each World a copy with its own caches. The last three fields are shared by all Worlds.
+    controller gives each World a copy with its own caches. The last four fields are shared by all Worlds.
     """
 
     kube: KubernetesApi
@@ -153,6 +154,7 @@ class Context:
     """Limits how many Worlds may update their pods to a new default node image at the same time."""
     pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
+    cluster_issuer: ClusterIssuer = dataclasses.field(default_factory=ClusterIssuer)
 
     def client_of(self, pod: PodState, **options: float) -> GatewayClient:
         """Create an API client for the node in a pod. ``options`` are passed to ``node_client``."""

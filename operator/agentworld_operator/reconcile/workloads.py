@@ -190,6 +190,7 @@ async def _ensure_shared_objects(
             api_server_ports=settings.api_server_ports,
             readers=settings.node_readers,
             sinks=sinks.egress,
+            issuer=sinks.issuer_egress,
             peer_ports=peer_ports.values(),
             has_protected_pods=any(objects.label(pod, objects.PROTECTED_LABEL) for pod in pods.values()),
             remote_addresses=[address for row in remote_peers for address in row["addresses"]],

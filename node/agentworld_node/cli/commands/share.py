@@ -11,9 +11,10 @@ import typer
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.local.sharing import AT_VARIABLE, share_world
+from agentworld_node.cli.local.sharing import AT_VARIABLE, share_with_players, share_world
 from agentworld_node.cli.local_worlds import only_running_world_dir, world_dir_by_name
 from agentworld_node.cli.options import Data
+from agentworld_node.cli.tickets import Players, parse_players
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import ShareRequest
@@ -31,12 +32,13 @@ async def share(
         str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
     ] = None,
     data: Data = None,
+    players: Players = None,
     at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT_HELP)] = "",
     public: Annotated[
         str, typer.Option("--public", metavar="URL", help="Public URL of your TLS-terminating reverse proxy.")
     ] = "",
     renew: Annotated[
-        bool, typer.Option("--renew", help="Create new links. The old links stop working immediately.")
+        bool, typer.Option("--renew", help="Create new links. All old links and tickets stop working.")
     ] = False,
     off: Annotated[bool, typer.Option("--off", help="Stop sharing. The world keeps running.")] = False,
     certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE_HELP)] = False,
@@ -47,11 +49,17 @@ async def share(
     rules show to their own agent. Requests without a link are rejected. Sharing ends when the world stops, and the
     links stay the same when you share it again.
 
+    With --player, each link has a ticket, which is valid for one agent and for 30 days. Earlier tickets stay valid.
+
     Examples:
         agentworld share
+        agentworld share --player ada,bob
         agentworld share --renew
         agentworld share --off
     """
+    agent_ids = parse_players(players) if players else []
+    if agent_ids and (off or certificate):
+        raise InvalidField("cannot be combined with --off or --certificate", field="--player")
     if world:
         world_dir = world_dir_by_name(world, data, prefer_running=True)
     else:
@@ -60,7 +68,10 @@ async def share(
         if public or renew or off:
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
         return await _certificate_answer(world_dir)
-    return await share_world(world_dir, ShareRequest(at=at, public=public, renew=renew, off=off))
+    request = ShareRequest(at=at, public=public, renew=renew, off=off)
+    if agent_ids:
+        return await share_with_players(world_dir, request, agent_ids)
+    return await share_world(world_dir, request)
 
 
 async def _certificate_answer(world_dir: Path) -> Answer:

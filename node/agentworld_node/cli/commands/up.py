@@ -270,7 +270,7 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")
     print_line("")
-    print_links(state.shared, has_secrets=state.may_have_secrets)
+    print_links(state.shared, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets)
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:

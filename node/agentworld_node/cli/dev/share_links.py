@@ -24,7 +24,7 @@ async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, sho
         if state is None:
             continue
         if had_secrets is None and should_print:
-            print_links(state.shared, has_secrets=has_secrets or state.may_have_secrets)
+            print_links(state.shared, has_secrets=has_secrets or state.may_have_secrets, has_tickets=state.has_tickets)
         elif state.shared and has_secrets and had_secrets is False:
             console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow", markup=False)
         had_secrets = has_secrets

@@ -52,7 +52,7 @@ def find_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, An
     if internal_port is None:
         return PodAccess(pod=pod["metadata"]["name"])
     secret_name = f"{world['metadata']['name']}-internal"
-    secrets = _SecretReader(kubectl)
+    secrets = SecretReader(kubectl)
     if key := secrets.read(secret_name, "key"):
         credentials = internal_credentials(InternalKey(key))
         return PodAccess(pod=pod["metadata"]["name"], port=internal_port, credentials=credentials)
@@ -65,7 +65,7 @@ def find_client_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[
     """Return the access to a pod's client port with the strongest available token. Raise Unauthorized without one."""
     if _internal_port(pod) is None:
         return PodAccess(pod=pod["metadata"]["name"])
-    return _find_client_access(_SecretReader(kubectl), world, pod)
+    return _find_client_access(SecretReader(kubectl), world, pod)
 
 
 @contextlib.contextmanager
@@ -87,8 +87,10 @@ def _internal_port(pod: Mapping[str, Any]) -> int | None:
     return next((int(port["containerPort"]) for port in ports if port.get("name") == "internal"), None)
 
 
-class _SecretReader:
+class SecretReader:
     """Reads entries of Secrets. ``problems`` has the reason for each Secret that could not be used."""
+
+    FORBIDDEN = "is not readable with your rights"
 
     def __init__(self, kubectl: Kubectl):
         self.kubectl = kubectl
@@ -99,9 +101,7 @@ class _SecretReader:
         try:
             data = self.kubectl.read("secret", name).get("data") or {}
         except (Unauthorized, NotFound) as error:
-            self.problems[name] = (
-                "does not exist" if isinstance(error, NotFound) else "is not readable with your rights"
-            )
+            self.problems[name] = "does not exist" if isinstance(error, NotFound) else self.FORBIDDEN
             return ""
         value = parse_token(base64.b64decode(data.get(key, "")))
         if value is None:
@@ -109,7 +109,7 @@ class _SecretReader:
         return value or ""
 
 
-def _find_client_access(secrets: _SecretReader, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
+def _find_client_access(secrets: SecretReader, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
     name, gateway = world["metadata"]["name"], world["spec"].get("gateway") or {}
     status = (world.get("status") or {}).get("access")
     describe = secrets.kubectl.format_command(f"describe aw {name}")
@@ -126,7 +126,7 @@ def _find_client_access(secrets: _SecretReader, world: Mapping[str, Any], pod: M
     return PodAccess(pod=pod["metadata"]["name"], credentials=Credentials(token=token, tls=tls), note=note)
 
 
-def _find_token(secrets: _SecretReader, world_name: str, status: Mapping[str, Any]) -> tuple[str, str]:
+def _find_token(secrets: SecretReader, world_name: str, status: Mapping[str, Any]) -> tuple[str, str]:
     """Return the strongest token that the user has, or an empty one if none is needed, and a phrase that names it."""
     if "anonymous" not in status:
         return "", "without a token"

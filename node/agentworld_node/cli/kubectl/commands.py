@@ -36,6 +36,7 @@ from agentworld_node.cli.governance.signing_prompt import confirm, with_own_name
 from agentworld_node.cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access
 from agentworld_node.cli.kubectl.operator_liveness import missing_operator_warning
 from agentworld_node.cli.kubectl.runner import WORLDS, Kubectl
+from agentworld_node.cli.kubectl.sharing import share_world
 from agentworld_node.cli.kubectl.status import build_world_state, conditions_of, is_pod_running
 from agentworld_node.cli.node_status import fetch_status_answer
 from agentworld_node.cli.options import (
@@ -50,6 +51,7 @@ from agentworld_node.cli.options import (
     RestoreHeight,
 )
 from agentworld_node.cli.output import errors
+from agentworld_node.cli.tickets import Players, parse_players
 from agentworld_node.cli.world_view import print_world
 
 TRANSFER_TIMEOUT_SECONDS = 60.0
@@ -191,6 +193,34 @@ def ui(
         else:
             print_line(f"open the web UI{f' {access.note}' if access.note else ''} (Ctrl-C to stop): {link}")
         forward.wait()
+
+
+@command(plugin)
+def share(
+    world: Name = None,
+    players: Players = None,
+    public: Annotated[
+        str,
+        typer.Option(
+            "--public",
+            metavar="URL",
+            help="The URL at which players reach the World. Default: its Ingress or HTTPRoute.",
+        ),
+    ] = "",
+    namespace: Namespace = "",
+    context: Context = "",
+) -> Answer:
+    """Print a link and a QR code for each player of a World.
+
+    Each link has a ticket, which is valid for one agent and for 30 days. You need read access to the Secret
+    WORLD-tickets. Deleting that Secret revokes all tickets.
+
+    Examples:
+        kubectl agentworld share aurora --player ada,bob
+    """
+    agent_ids = parse_players(players or ())
+    kubectl = Kubectl(namespace=namespace, context=context)
+    return share_world(kubectl, kubectl.world(world), agent_ids, public=public)
 
 
 @command(plugin)

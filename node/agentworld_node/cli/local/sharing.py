@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
+from agentworld_core.errors import NotAvailable
 from agentworld_node.cli.app import Answer
 from agentworld_node.cli.output import console
-from agentworld_node.cli.world_view import print_links
+from agentworld_node.cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
+from agentworld_node.cli.world_view import print_certificate_note, print_links
+from agentworld_node.supervisor.access_store import read_ticket_key
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import ShareRequest
@@ -29,5 +33,30 @@ async def share_world(world_dir: Path, request: ShareRequest | None = None) -> A
     links = await supervisor.share(request or default_share_request())
     if not links:
         return Answer({"shared": links}, lambda: console.print("the world is not shared"))
-    has_secrets = (await supervisor.world()).may_have_secrets
-    return Answer({"shared": links}, lambda: print_links(links, has_secrets=has_secrets))
+    state = await supervisor.world()
+    return Answer(
+        {"shared": links},
+        lambda: print_links(links, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets),
+    )
+
+
+async def share_with_players(world_dir: Path, request: ShareRequest, agent_ids: Sequence[str]) -> Answer:
+    """Share a running world, and return a link with a ticket for each agent as a command result."""
+    supervisor = ControlClient(running_supervisor(world_dir))
+    state = await supervisor.world()
+    if not state.has_tickets:
+        raise tickets_disabled_error(state.world, "agentworld apply -f FILE --wait")
+    links = await supervisor.share(request)
+    key = read_ticket_key(world_dir)
+    if key is None:
+        raise NotAvailable("the world has no ticket key yet", remedy="try again in a few seconds")
+    tickets = issue_tickets(key, state.world, agent_ids, base_link=links["player"])
+
+    def show() -> None:
+        print_tickets(tickets)
+        if "fingerprint" in links:
+            print_certificate_note(links, links["fingerprint"])
+        else:
+            console.print(f"Your proxy must forward to {links['to']}", markup=False)
+
+    return Answer({"shared": links, "tickets": tickets}, show)

@@ -21,6 +21,7 @@ from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, Sec
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts import sinks as module
 from agentworld_node.alerts.sinks import SIGNATURE_HEADER, SinkFailed, create_sinks
+from agentworld_node.util import proxies
 from tests.unit.node.alerts.conftest import Receiver
 
 ALERT = Alert(
@@ -282,8 +283,8 @@ async def test_proxy_is_used_only_for_external_hosts(
 ) -> None:
     monkeypatch.setenv("http_proxy", "proxy.example:3128")
     monkeypatch.setenv("no_proxy", "not-by-proxy.example")
-    monkeypatch.setattr(module, "DNS_TIMEOUT_SECONDS", 0.1)
-    assert await module._proxy_for(f"http://{host}:9093/hook") == ("http://proxy.example:3128" if is_asked else None)
+    monkeypatch.setattr(proxies, "DNS_TIMEOUT_SECONDS", 0.1)
+    assert await proxies.proxy_for(f"http://{host}:9093/hook") == ("http://proxy.example:3128" if is_asked else None)
 
 
 async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(

@@ -1,0 +1,1 @@
+"""The verification of player tokens, and the signing keys of their issuer."""

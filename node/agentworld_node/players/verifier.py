@@ -1,0 +1,72 @@
+"""Find the agent that a player token names, under a node's current access policy."""
+
+from __future__ import annotations
+
+from agentworld_core.access import INVALID_TOKEN, PlayerRules, token_digest
+from agentworld_core.bounded_dict import BoundedDict
+from agentworld_core.errors import NotAvailable, Unauthenticated
+from agentworld_core.player_claims import TICKET_ISSUER, PlayerGrant, check_required_claims, read_grant
+from agentworld_node.players.issuer_keys import MIN_FETCH_INTERVAL_MS, IssuerKeys
+from agentworld_node.players.signatures import SigningKey, parse_token, ticket_signing_key, verify_token
+
+MAX_CACHED_TOKENS = 32_768
+
+
+class UnknownSigningKey(Unauthenticated):
+    """No cached key of the issuer has signed the token. The caller may refresh the keys and try again."""
+
+
+def issuer_unavailable_error() -> NotAvailable:
+    """Build the error for a token that may be valid, but whose key cannot be fetched. Clients retry after it."""
+    return NotAvailable(
+        "the token cannot be verified, because the gateway cannot fetch the signing keys of its issuer",
+        remedy="try again later. The World's condition AccessApplied has the cause",
+        retry_after_ms=MIN_FETCH_INTERVAL_MS,
+    )
+
+
+class PlayerVerifier:
+    """Verifies player tokens. It remembers the valid ones, because the guard checks every open request each second."""
+
+    def __init__(self, issuer_keys: IssuerKeys):
+        self._issuer_keys = issuer_keys
+        self._rules: PlayerRules | None = None
+        self._ticket_keys: tuple[SigningKey, ...] = ()
+        self._verified: BoundedDict[str, tuple[PlayerGrant, str]] = BoundedDict(max_size=MAX_CACHED_TOKENS)
+
+    def identify(self, rules: PlayerRules, token: str, *, now_ms: int) -> str:
+        """Return the agent ID of a token. Raise Unauthenticated or Unauthorized if the token is not accepted."""
+        if rules is not self._rules and rules != self._rules:
+            self._ticket_keys = (ticket_signing_key(rules.ticket_key),) if rules.ticket_key else ()
+            self._verified.clear()
+        self._rules = rules
+        digest = token_digest(token)
+        grant, key_source = self._verified.get(digest, (None, ""))
+        if grant is None or not any(key.source == key_source for key in self._keys(is_ticket=grant.is_ticket)):
+            grant, _ = self._verified[digest] = self._verify(rules, token)
+        grant.check_time(now_ms)
+        return grant.agent_id
+
+    def _keys(self, *, is_ticket: bool) -> tuple[SigningKey, ...]:
+        return self._ticket_keys if is_ticket else self._issuer_keys.keys
+
+    def _verify(self, rules: PlayerRules, text: str) -> tuple[PlayerGrant, str]:
+        """Return the grant of a token, and the source of the key that has signed it."""
+        token = parse_token(text)
+        issuer, audience = (TICKET_ISSUER, rules.world_name) if token.is_ticket else (rules.issuer, rules.audience)
+        if not issuer:
+            remedy = "ask the organizer for a ticket"
+            raise Unauthenticated("this world accepts no tokens of an issuer", remedy=remedy, reason=INVALID_TOKEN)
+        if token.issuer != issuer:
+            raise token.error(f"is from another issuer: its claim iss must be {issuer}")
+        for key in self._keys(is_ticket=token.is_ticket):
+            claims = verify_token(token, key, issuer=issuer, audience=audience)
+            if claims is not None:
+                grant = read_grant(claims)
+                if not token.is_ticket:
+                    check_required_claims(claims, rules.claims)
+                return grant, key.source
+        if token.is_ticket:
+            raise token.error("is revoked, incomplete, or for another world")
+        error = token.error("is not signed with a key that its issuer publishes")
+        raise UnknownSigningKey(error.message, remedy=error.remedy, reason=error.reason)
