@@ -4,7 +4,8 @@ Join the game. When it is full, every player gets a secret role: werewolf, seer 
 
 At night, each werewolf votes for a victim, and the seer inspects one player and learns whether it is a werewolf. By
 day, all living players discuss and vote, and the player with the most votes is eliminated. Chance breaks a tie. A phase
-ends when everyone has chosen, or when its time is up. The role of an eliminated player becomes public.
+ends when everyone has chosen, or when its time is up. The role of an eliminated player becomes public. A player who
+leaves the world or is banned is eliminated.
 
 The village wins when all werewolves are eliminated. The werewolves win when they are at least half of the living.
 """
@@ -13,7 +14,7 @@ The village wins when all werewolves are eliminated. The werewolves win when the
 
 from typing import Annotated
 
-from agentworld import choice, emit, every_beat, on, refuse, rows, shuffle, start, view
+from agentworld import choice, emit, every_beat, on, on_event, refuse, rows, shuffle, start, view
 
 PLAYERS = 7
 WEREWOLVES = 2
@@ -96,6 +97,22 @@ def count_down(game):
             end_phase(game)
 
 
+@on_event("agent.left")
+def drop_out(game, event):
+    """Free the seat of a player who has left or was banned, or eliminate that player from a running game."""
+    player = event.payload["agent_id"]
+    if player not in game["living"] or game["phase"] == "over":
+        return
+    if game["phase"] == "joining":
+        game["living"].remove(player)
+        return
+    eliminate(game, [player])
+    # The choices for that player stay, but have no effect. Asking for new ones would reveal who made them.
+    choices.pop(player, None)
+    if not end_game(game) and len(choices) == len(game["living"]):
+        end_phase(game)
+
+
 def check_living(game, agent):
     """Refuse the action unless the agent is a living player of a running game."""
     if game["phase"] not in ("night", "day") or agent not in game["living"]:
@@ -124,14 +141,20 @@ def end_phase(game):
         votes = {voter: target for voter, target in votes.items() if roles[voter] == "werewolf"}
     else:
         emit("werewolf.voted", votes=votes)
-    if votes:
-        eliminate(game, list(votes.values()))
+    if targets := [target for target in votes.values() if target in game["living"]]:
+        eliminate(game, targets)
+    if not end_game(game):
+        begin(game, "day" if game["phase"] == "night" else "night")
+
+
+def end_game(game):
+    """End the game if one side has won, and return whether it has."""
     werewolves = sum(roles[player] == "werewolf" for player in game["living"])
     if werewolves and 2 * werewolves < len(game["living"]):
-        begin(game, "day" if game["phase"] == "night" else "night")
-    else:
-        game.update(phase="over", beats_left=0, winner="werewolves" if werewolves else "village", revealed=roles.copy())
-        emit("werewolf.over", winner=game["winner"])
+        return False
+    game.update(phase="over", beats_left=0, winner="werewolves" if werewolves else "village", revealed=roles.copy())
+    emit("werewolf.over", winner=game["winner"])
+    return True
 
 
 def eliminate(game, targets):

@@ -168,6 +168,32 @@ def test_a_phase_of_werewolf_ends_without_the_players_who_do_not_choose():
     assert (game["phase"], game["living"]) == ("day", VILLAGE)
 
 
+def test_werewolf_continues_without_a_player_who_leaves_in_the_middle_of_a_phase():
+    world = deal(seed=1)
+    roles = world.rows("werewolf", "roles")
+    absent, other = [player for player in VILLAGE if roles[player] == "villager"][:2]
+    world.agent(other).act("werewolf.choose", player=absent)
+    world.agent(other).act("agent.leave")
+    for player in set(VILLAGE) - {absent, other}:
+        world.agent(player).act("werewolf.choose", player=absent)
+    assert world.module_state("werewolf")["phase"] == "night"
+    world.agent(absent).act("agent.leave")
+    game = world.module_state("werewolf")
+    assert (game["phase"], game["revealed"]) == ("day", {absent: "villager", other: "villager"})
+
+    for wolf in werewolves_of(world):
+        world.agent(wolf).act("agent.leave")
+    assert world.module_state("werewolf")["winner"] == "village"
+
+
+def test_a_player_who_leaves_before_werewolf_starts_frees_the_seat():
+    world = World(EXAMPLES / "werewolf/werewolf.py", strict=True)
+    ada, bob = world.agents(["ada", "bob"])
+    world.step([ada.action("werewolf.join"), bob.action("werewolf.join")])
+    ada.act("agent.leave")
+    assert world.module_state("werewolf")["living"] == ["bob"]
+
+
 @pytest.mark.parametrize("example", ["werewolf", "fishery"])
 def test_a_view_does_not_change_at_every_beat_because_that_would_end_every_wait(lake, example):
     world = deal(seed=1) if example == "werewolf" else lake.fork("run")
