@@ -32,6 +32,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import Connection, connection_of
 from agentworld_node.api.requests import Handler
+from agentworld_node.api.shares import GUEST_AGENT_HEADER
 from agentworld_node.api.tls import tls_required_error
 from agentworld_node.metrics import Metrics
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, issuer_unavailable_error
@@ -113,6 +114,8 @@ class Guard:
         if client is not None and client.role in _PERMISSIONS:
             response.headers[PERMISSION_HEADER] = _PERMISSIONS[client.role]
             response.headers["Cache-Control"] = response.headers["Cache-Control"].replace("public", "private")
+            if client.is_guest and client.agent_id:
+                response.headers[GUEST_AGENT_HEADER] = client.agent_id
             if not client.is_guest:
                 # HTTP allows a challenge on any response that a credential might change. The web UI then offers to sign
                 # in, which would be useless for the holder of a share link.

@@ -36,6 +36,7 @@ from agentworld_node.api.openapi import Operation
 from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.receipts import status_document
 from agentworld_node.api.requests import compressed_json_response, query_integer
+from agentworld_node.api.screening import usable_description
 
 PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
 
@@ -62,7 +63,7 @@ async def world(request: web.Request) -> web.Response:
             time_ms=chain.time_ms,
             now_ms=unix_ms(),
             paused=node.time_control.state.paused,
-            description=await reads.description(chain),
+            description=usable_description(chain.tree, await reads.description(chain), _client_of(request)),
         )
         if agent_id := _client_of(request).agent_id:
             fields["agent_id"] = agent_id

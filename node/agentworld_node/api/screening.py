@@ -126,9 +126,9 @@ def uses_objects(tree: Tree, description: Mapping[str, Any]) -> bool:
     return any(module.get("reads_objects") for module in description["modules"].values())
 
 
-def usable_description(tree: Tree, description: Mapping[str, Any], client: Client | None) -> Mapping[str, Any]:
+def usable_description(tree: Tree, description: Mapping[str, Any], client: Client) -> Mapping[str, Any]:
     """Return a description without the built-in actions that are of no use to a client."""
-    if client is None or not client.agent_id or uses_objects(tree, description):
+    if not client.agent_id or uses_objects(tree, description):
         return description
     hidden = (*_OBJECT_WRITES, OBJECT_DELETE)
     return {

@@ -23,6 +23,8 @@ GUEST_HEADER = "Agentworld-Guest"
 
 A program that can connect from GUEST_SOURCE_ADDRESS gains nothing with it, because it can use any loopback address.
 """
+GUEST_AGENT_HEADER = "Agentworld-Guest-Agent"
+"""The response header in which the gateway tells a share proxy the agent of a guest's ticket."""
 _MAX_ADDRESS_CHARACTERS = 64
 
 

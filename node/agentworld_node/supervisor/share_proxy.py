@@ -7,6 +7,9 @@ the check.
 The proxy does not decide which routes a guest may use. It forwards each request with the role of its link as a limit,
 and the gateway's guard applies that role as it applies the role of a token. A guest's ticket is passed on in a
 header of its own, and the guard then limits the guest to the ticket's agent.
+
+The proxy verifies no ticket. It remembers the agent that the gateway has named for one, and from then on applies its
+own limits to that agent instead of the guest's address, which a tunnel makes the same for all guests.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import aiohttp
 from aiohttp import web
@@ -26,12 +30,14 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import (
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
+    Client,
     ClientRules,
     Role,
     TokenGrant,
     parse_bearer_token,
     token_digest,
 )
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.errors import NotAvailable, Unauthorized
 from agentworld_node.api.connections import (
     READ_BUFFER_BYTES,
@@ -49,13 +55,9 @@ from agentworld_node.api.limits import (
     while_serving,
 )
 from agentworld_node.api.requests import errors_as_json
+from agentworld_node.api.shares import GUEST_AGENT_HEADER, GUEST_HEADER, GUEST_SOURCE_ADDRESS
 
-GUEST_SOURCE_ADDRESS = "127.0.0.2"
-"""The source address of the requests that are forwarded to the gateway.
-
-The gateway's limits are per address, so guests cannot use up the share of local programs. Only Linux has this address
-by default.
-"""
+MAX_KNOWN_TICKETS = 10_000
 YEAR_SECONDS = 365 * 24 * 3600
 # While a guest does not read, the connection to the gateway buffers up to one read from its socket.
 UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
@@ -90,6 +92,7 @@ class ShareProxy:
         ]
         self._links, self._gateway = ClientRules(tokens=tuple(grants)), gateway
         self._cookie_name = ""
+        self._agents_by_digest: BoundedDict[str, str] = BoundedDict(max_size=MAX_KNOWN_TICKETS)
         self._limits, readers = ApiLimits(), StalledReaderMonitor()
         connector = aiohttp.TCPConnector(
             limit=0, local_addr=(GUEST_SOURCE_ADDRESS, 0) if sys.platform == "linux" else None
@@ -140,17 +143,21 @@ class ShareProxy:
                 self._cookie_name, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax"
             )
             return response
-        return await self._forward(request, path, grant.role)
+        ticket = parse_bearer_token(request.headers.get("Authorization", "")) or ""
+        if agent_id := self._agents_by_digest.get(token_digest(ticket)):
+            connection_of(request).identify(Client(role=Role.PLAYER, agent_id=agent_id))
+        forward = partial(self._forward, path=path, role=grant.role, ticket=ticket)
+        return await self._limits.count_agent_requests(request, forward)
 
-    async def _forward(self, request: web.Request, path: str, role: str) -> web.StreamResponse:
+    async def _forward(self, request: web.Request, *, path: str, role: str, ticket: str) -> web.StreamResponse:
         """Forward a request to the gateway, and stream the response back within the connection's memory budget."""
         body = await self._limits.body(request) if request.method == "POST" else None
         gateway = self._gateway()
         # Forward the raw path, so that the gateway routes the request exactly as the guest has sent it.
         url = type(request.rel_url)(f"{gateway.url}{path}?{request.rel_url.raw_query_string}", encoded=True)
         headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
-        headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: role}
-        if ticket := parse_bearer_token(request.headers.get("Authorization", "")):
+        headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: role, GUEST_HEADER: request.remote or ""}
+        if ticket:
             headers[PLAYER_TOKEN_HEADER] = ticket
         if gateway.credentials.token:
             headers["Authorization"] = f"Bearer {gateway.credentials.token}"
@@ -161,6 +168,8 @@ class ShareProxy:
             ) as upstream:
                 response.set_status(upstream.status)
                 response.headers.update(upstream.headers)
+                if agent_id := response.headers.pop(GUEST_AGENT_HEADER, ""):
+                    self._agents_by_digest[token_digest(ticket)] = agent_id
                 response.headers["Cache-Control"] = "no-store"
                 response.headers.popall("Transfer-Encoding", None)
                 await response.prepare(request)

@@ -14,6 +14,7 @@ from agentworld_core.ordering.mempool import (
     BatchLimits,
     Mempool,
     MempoolLimits,
+    agent_source,
 )
 from agentworld_core.planning.node_config import NodeConfig
 from tests.unit.core.ordering.actions import action, from_source
@@ -49,6 +50,17 @@ def test_permanent_errors_have_no_retry_delay() -> None:
         with pytest.raises(error) as caught:
             mempool.add(refused)
         assert caught.value.retry_after_ms == 0
+
+
+@pytest.mark.parametrize(("padding", "count"), [(0, 10), (5000, 2), (20_000, 1)])
+def test_an_agent_with_a_player_token_has_a_share_of_the_count_and_the_bytes(padding: int, count: int) -> None:
+    mempool = pool(max_actions=160)
+    for nonce in range(count):
+        mempool.add(action("eve", nonce, padding=padding), source=agent_source("eve"))
+    with pytest.raises(ActorLimit, match="its share of the mempool") as refused:
+        mempool.add(action("eve", count, padding=padding + 500), source=agent_source("eve"))
+    assert refused.value.retry_after_ms == RETRY_AFTER_MS
+    mempool.add(action("ada", 0, padding=padding), source=agent_source("ada"))
 
 
 def test_different_action_with_a_pending_nonce_is_rejected() -> None:

@@ -13,7 +13,7 @@ import pytest
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits
+from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits, agent_source
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue
 from agentworld_node.gateway.gateway import Accepted, GatewayRole
@@ -31,14 +31,14 @@ LIGHT = register("light")
 
 
 @asynccontextmanager
-async def gateway_and_validator(folder: Path) -> AsyncIterator[tuple[GatewayRole, Rig]]:
+async def gateway_and_validator(folder: Path, *, has_players: bool = False) -> AsyncIterator[tuple[GatewayRole, Rig]]:
     """Yield a gateway, and a validator that has room for 64 of its actions and proposes 8 at a time."""
     for name in ("gateway", "validator"):
         (folder / name).mkdir()
     async with rig(folder / "gateway") as gateway, rig(folder / "validator") as validator:
         validator.mempool.limits = MempoolLimits(max_per_source=64)
         validator.mempool.batch_limits = BatchLimits(max_actions=8)
-        validator.gateway()
+        validator.gateway().has_players = lambda: has_players
         role = dataclasses.replace(gateway.gateway(), network=await validator.peer("peer-gateway"))
         yield role, validator
 
@@ -63,6 +63,21 @@ async def test_a_validator_schedules_the_clients_of_a_gateway_fairly(
         assert LIGHT in next_batch(validator)[:2]
         assert announced
         assert not any(b"192.0.2" in payload for payload in announced)
+
+
+@pytest.mark.parametrize(("has_players", "flood_turns"), [(True, 1), (False, 4)])
+async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_uses(
+    tmp_path: Path, has_players: bool, flood_turns: int
+) -> None:
+    async with gateway_and_validator(tmp_path, has_players=has_players) as (gateway, validator):
+        other_gateway = dataclasses.replace(gateway, network=await validator.peer("peer-other"))
+        flood = [register("eve", key=f"key-{number}") for number in range(20)]
+        for action in flood:
+            await other_gateway.submit([action], source=agent_source("eve"))
+        for number in range(7):
+            await gateway.submit([register(f"a{number}")], source=agent_source(f"a{number}"))
+        await eventually(lambda: len(validator.mempool) == 27)
+        assert [action.actor_id for action in next_batch(validator)].count("eve") == flood_turns
 
 
 async def test_signing_keys_take_turns_if_a_gateway_announces_no_origins(tmp_path: Path) -> None:
