@@ -287,11 +287,11 @@ spec:
                       to upgrade a running world. The default is the newest version, except on Kubernetes, where it is 3 if
                       the image differs from the operator's and maxStateBytes, randomSeed and fuelLimit are omitted. Nodes
                       that do not support the version exit with the error newer_format. Fixed when the world is created. The
-                      default for a new world is 4.
+                      default for a new world is 5.
                     type: integer
                     format: int32
                     minimum: 1
-                    maximum: 4
+                    maximum: 5
                   maxStateBytes:
                     description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
                       need about four times as much memory. Use `agentworld proposal state-limit` to change the limit of a
@@ -1704,9 +1704,8 @@ spec:
                     maximum: 4096
                     default: 256
                   maxPerSource:
-                    description: Maximum number of pending actions from one token, anonymous address or peer. Defaults to
-                      half of maxActions, and 0 disables the limit. The last 1/16 is reserved for senders with few pending
-                      actions.
+                    description: Maximum number of pending actions from one client or peer. Defaults to half of maxActions,
+                      and 0 disables the limit. The last 1/16 is reserved for senders with few pending actions.
                     type: integer
                     format: int32
                     minimum: 0
@@ -3411,9 +3410,10 @@ spec:
                         message: 'a peer must select either addresses or pods: set either ipBlock, or at least one of namespaceSelector
                           and podSelector'
                   rateLimit:
-                    description: Limit on the rate at which one token, or one address without a token, may submit actions
-                      to one node. Each action in a request counts, but reads and actions signed by governance keys do not.
-                      The default is no limit.
+                    description: Limit on the rate at which one client may submit actions to one node. A client is an agent
+                      with a player token, another token, or an address without a token. Each action in a request counts,
+                      and for the role Player once for each started KiB. The default is 10 per second with a burst of 256
+                      for agents, and no limit for other clients.
                     type: object
                     required: [requestsPerSecond]
                     properties:
@@ -3559,12 +3559,54 @@ spec:
                             message: 'generation applies only to generated tokens: rotate a token with a secretRef by editing
                               its Secret'
                             fieldPath: .generation
+                      players:
+                        description: Accept signed tokens that give the role Player for one agent ID each. {} accepts only
+                          tickets, which `agentworld share --player` signs with the key in the Secret <world>-tickets. Deleting
+                          that Secret revokes all tickets. Requires spec.network.peers to be Members, and excludes anonymous
+                          roles and tokens with the role Player.
+                        type: object
+                        properties:
+                          issuer:
+                            description: URL of an OpenID Connect provider or of the cluster's ServiceAccount issuer, exactly
+                              as in the claim iss of its tokens. The agent ID of such a token is derived from its claims iss
+                              and sub.
+                            type: string
+                            maxLength: 512
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^(https://[^/?#@:\s]+|http://(127\.0\.0\.1|localhost))(:[0-9]{1,5})?(/[^?#\s]*)?$')
+                              message: 'is not the URL of an issuer: use https://host/path, without a query. Only 127.0.0.1
+                                and localhost may use http://'
+                          audience:
+                            description: Value that the claim aud must contain. Use a value that no other World or service
+                              accepts. Required with issuer.
+                            type: string
+                            maxLength: 256
+                          claims:
+                            description: 'Claims that a token must have, such as groups: players. A claim matches if it equals
+                              the value, or is a list that contains it. One * in a value matches any text, and a dot in a
+                              name selects a nested claim. Required with issuer.'
+                            type: object
+                            maxProperties: 32
+                            additionalProperties:
+                              type: string
+                              maxLength: 512
+                        x-kubernetes-validations:
+                        - rule: has(self.issuer) == has(self.audience) && has(self.issuer) == (has(self.claims) && size(self.claims)
+                            > 0)
+                          message: 'set issuer, audience and claims together. To admit every account of the issuer, use claims:
+                            {sub: ''*''}'
                     x-kubernetes-validations:
                     - rule: '!(self.anonymous in [''Read'', ''Submit''] && has(self.tokens) && self.tokens.exists(t, t.role
                         == ''Player''))'
                       message: anonymous must be None or Player if a token has the role Player, or its holders could read
                         everything
                       fieldPath: .anonymous
+                    - rule: '!has(self.players) || self.anonymous == ''None'''
+                      message: anonymous must be None with players, or a player could escape its agent by sending no token
+                      fieldPath: .anonymous
+                    - rule: '!(has(self.players) && has(self.tokens) && self.tokens.exists(t, t.role == ''Player''))'
+                      message: remove the tokens with the role Player, because their holders could take the IDs of players
+                      fieldPath: .tokens
                   ingress:
                     description: Create the Ingress <world>-gateway, which routes a host name to the gateways.
                     type: object
@@ -5463,7 +5505,7 @@ spec:
                     type: integer
                     format: int32
                     minimum: 3
-                    maximum: 4
+                    maximum: 5
                 x-kubernetes-validations:
                 - rule: 'self.threshold <= (has(self.keys) && size(self.keys) > 0 ? size(self.keys) : 1)'
                   message: threshold must not exceed the number of governance keys, or no change could ever be approved
@@ -5542,7 +5584,8 @@ spec:
                 such as 4001'
               fieldPath: .network.port
             - rule: '!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == ''Members'') || (self.gateway.access.anonymous
-                != ''Player'' && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t, t.role == ''Player'')))'
+                != ''Player'' && !has(self.gateway.access.players) && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t,
+                t.role == ''Player'')))'
               message: 'the role Player requires spec.network.peers: Members, because any other node could read the whole
                 world'
               fieldPath: .network.peers

@@ -14,7 +14,7 @@ commonLabels: {}
 # exist when you install or upgrade the chart.
 watchNamespaces: []
 
-# -- The CustomResourceDefinitions (CRDs) of World, Validator, MembershipKey and WorldModule.
+# -- The CustomResourceDefinitions (CRDs) of World, Validator, MembershipKey, WorldModule and AgentKey.
 crds:
   # -- Install the CRDs, and upgrade them with `helm upgrade`. If false, run `kubectl apply -f crds/` yourself.
   enabled: true
@@ -134,7 +134,7 @@ rbac:
   # the operator grants that permission to the nodes.
   create: true
   # -- Add permissions for the custom resources to the built-in roles: `view` can read them, `edit` can also manage
-  # Worlds and Validators, and only `admin` can change MembershipKeys and WorldModules.
+  # Worlds and Validators, and only `admin` can change MembershipKeys, WorldModules and AgentKeys.
   aggregate: true
   # -- Let the operator manage Ingresses and HTTPRoutes, for `spec.gateway.ingress` and `spec.gateway.httpRoute`. Anyone
   # who can edit a World can then publish it under any host name.

@@ -6,7 +6,7 @@ metadata:
   name: argocd-cm
 data:
   resource.customizations.health.agentworld.dev_World: &health |
-    -- Argo CD health check for World, Validator, MembershipKey and WorldModule.
+    -- Argo CD health check for World, Validator, MembershipKey, WorldModule and AgentKey.
     -- It uses no standard library, because Argo CD loads only a few of them by default.
     local status = obj.status or {}
     if status.observedGeneration ~= obj.metadata.generation or status.conditions == nil then
@@ -45,3 +45,4 @@ data:
   resource.customizations.health.agentworld.dev_Validator: *health
   resource.customizations.health.agentworld.dev_MembershipKey: *health
   resource.customizations.health.agentworld.dev_WorldModule: *health
+  resource.customizations.health.agentworld.dev_AgentKey: *health

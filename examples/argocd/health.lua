@@ -1,4 +1,4 @@
--- Argo CD health check for World, Validator, MembershipKey and WorldModule.
+-- Argo CD health check for World, Validator, MembershipKey, WorldModule and AgentKey.
 -- It uses no standard library, because Argo CD loads only a few of them by default.
 local status = obj.status or {}
 if status.observedGeneration ~= obj.metadata.generation or status.conditions == nil then

@@ -13,9 +13,9 @@ from types import ModuleType
 
 from agentworld_control import conditions
 from agentworld_core.consensus import status as progress
+from agentworld_core.manifests.resources import KINDS
 from reference.markdown import table
 
-KINDS = ("World", "Validator", "MembershipKey", "WorldModule")
 _STATUSES = (conditions.TRUE, conditions.FALSE, conditions.UNKNOWN)
 _LABEL = re.compile(rf"(?:^| )((?:{'|'.join(KINDS)}) \((?:True|False)\)|Reason|Step|Action|Event): ")
 _MANUAL_PAGE = re.compile(r"docs/([a-z-]+/[a-z-]+\.md)")

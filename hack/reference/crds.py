@@ -22,8 +22,23 @@ from agentworld_core.manifests.fields import (
     fields_of,
     format_duration,
 )
-from agentworld_core.manifests.resources import GROUP, VERSION, MembershipKey, Resource, Validator, World, WorldModule
-from agentworld_core.manifests.statuses import MembershipKeyStatus, ValidatorStatus, WorldModuleStatus, WorldStatus
+from agentworld_core.manifests.resources import (
+    GROUP,
+    VERSION,
+    AgentKey,
+    MembershipKey,
+    Resource,
+    Validator,
+    World,
+    WorldModule,
+)
+from agentworld_core.manifests.statuses import (
+    AgentKeyStatus,
+    MembershipKeyStatus,
+    ValidatorStatus,
+    WorldModuleStatus,
+    WorldStatus,
+)
 from agentworld_core.planning.topology import NEW_WORLD
 from wirespec.files import ROOT
 from wirespec.schema import field_comments
@@ -62,6 +77,8 @@ def condition(name: str) -> str:
 
 
 READY = ("Ready", condition("Ready"), "Status of the Ready condition.")
+REASON = ("Reason", '.status.conditions[?(@.type=="Ready")].reason', "Reason of the Ready condition.")
+MESSAGE = ("Message", '.status.conditions[?(@.type=="Ready")].message', "Message of the Ready condition.")
 AGE = ("Age", ".metadata.creationTimestamp", "Time since the resource was created.")
 BUCKET_TIME = ".status.storage.bucketTime"
 WORLD_COLUMN = ("World", ".spec.world", "Name of the World that the resource belongs to.")
@@ -135,7 +152,7 @@ KINDS = (
         columns=(
             WORLD_COLUMN,
             READY,
-            ("Reason", '.status.conditions[?(@.type=="Ready")].reason', "Reason of the Ready condition."),
+            REASON,
             ("Version", ".status.version", "Version of the module that is active."),
             ("Source", ".status.summary.sourceHash", "Start of the source hash of the active version."),
             ("Since", ".status.sinceHeight", "Height since which the version has been active."),
@@ -145,7 +162,26 @@ KINDS = (
         wide=(
             ("Approval", ".spec.approval", "Whether changes are approved automatically."),
             ("Proposal", ".status.proposal", "Governance proposal for the latest change."),
-            ("Message", '.status.conditions[?(@.type=="Ready")].message', "Message of the Ready condition."),
+            MESSAGE,
+        ),
+    ),
+    Kind(
+        spec=AgentKey,
+        status=AgentKeyStatus,
+        short="awa",
+        columns=(
+            WORLD_COLUMN,
+            ("Agent", ".spec.agentId", "Id of the agent."),
+            READY,
+            REASON,
+            ("Since", ".status.sinceHeight", "Height at which the change came into effect."),
+            ("Registered", ".status.registered", "Whether an agent has ever registered with this id."),
+            AGE,
+        ),
+        wide=(
+            ("Public key", ".spec.publicKey", "Public key that the spec assigns."),
+            ("Proposal", ".status.proposal", "Governance proposal for the change."),
+            MESSAGE,
         ),
     ),
 )

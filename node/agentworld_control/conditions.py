@@ -32,6 +32,8 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 #: trusted, and absent while the World is hibernated.
 #: WorldModule (True): The module that the source describes is active. The condition is absent while the World is
 #: paused or hibernated.
+#: AgentKey (True): Governance has assigned the key, or has banned the agent. If it has, the condition is absent while
+#: the World is paused or hibernated.
 READY = "Ready"
 
 #: World (True): The genesis exists. The message contains the genesis hash.
@@ -125,6 +127,7 @@ ROTATING = "Rotating"
 #: MembershipKey (False): The key is being created, a rotation has not switched to the new key, or a revocation is not
 #: confirmed.
 #: WorldModule (False): The module is being built or deployed, or waits for its World, its source or an approval.
+#: AgentKey (False): The change is being made, or waits for its World or for signatures.
 RECONCILING = "Reconciling"
 
 #: World (False): The manifest cannot take effect until you fix the cause, so deployment tools report a failure. The
@@ -132,6 +135,7 @@ RECONCILING = "Reconciling"
 #: Validator (False): The validator cannot start, or a change cannot be applied to it.
 #: MembershipKey (False): The key cannot be created, rotated or revoked.
 #: WorldModule (False): The module cannot be built or deployed, or was changed by hand.
+#: AgentKey (False): The change cannot be made, or a later proposal has overridden it.
 STALLED = "Stalled"
 
 # Reasons of the condition Rotating, in the order of a rotation. The steps that wait are named by the rotation
@@ -345,7 +349,7 @@ KEY_REFUSED = "KeyRefused"
 
 #: An entry of `spec.revoked` matches no key of this world, so it revokes nothing. An entry that you add while no node
 #: is responding has the reason `RevocationPending` until a node responds.
-#: Action: If the key ID was mistyped, replace the entry with the correct one.
+#: Action: If the key ID was mistyped, correct the entry. To replace an agent's key or to ban it, create an AgentKey.
 #: Event: Warning.
 UNKNOWN_KEY = "UnknownKey"
 
@@ -434,7 +438,7 @@ SUPERVISOR_FAILED = "SupervisorFailed"
 
 #: The operator has failed to reconcile the World for a minute. Conditions that were healthy are `Unknown`, and the rest
 #: of the status is outdated. The reason remains until a reconcile succeeds. If the operator cannot acquire its Lease,
-#: it only emits an event. A WorldModule has this reason when its own reconcile fails, and stalls if that continues.
+#: it only emits an event. A WorldModule or AgentKey has this reason when its own reconcile fails.
 #: Action: Fix the error in the message.
 #: Event: Warning.
 RECONCILE_FAILED = "ReconcileFailed"
@@ -455,7 +459,7 @@ BUILDING = "Building"
 #: Event: Warning.
 BUILD_FAILED = "BuildFailed"
 
-#: The module is being uploaded, proposed, checked in a dry run, approved or applied.
+#: The module, or the change of an agent's key, is being uploaded, proposed, checked in a dry run, approved or applied.
 DEPLOYING = "Deploying"
 
 #: The proposal has passed its dry run, and `spec.approval` is `Manual`.
@@ -463,14 +467,14 @@ DEPLOYING = "Deploying"
 #: Event: Normal.
 APPROVAL_PENDING = "ApprovalPending"
 
-#: The proposal has failed its dry run. The previous rules stay active.
-#: Action: Correct the source, or fix the cause in the world. The dry run is repeated when a required capability or the
-#: protocol version changes, or when another proposal is applied.
+#: The proposal has failed its dry run. The previous rules or key stay active.
+#: Action: Correct the source or the key, or fix the cause in the world. The dry run is repeated when a required
+#: capability or the protocol version changes, or when another proposal is applied.
 #: Event: Warning.
 DRY_RUN_FAILED = "DryRunFailed"
 
 #: A holder of a governance key has rejected the proposal.
-#: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to propose it again.
+#: Action: Change the source or the key, or set the annotation `agentworld.dev/reapply` to a new value.
 #: Event: Warning.
 PROPOSAL_REJECTED = "ProposalRejected"
 
@@ -479,8 +483,8 @@ PROPOSAL_REJECTED = "ProposalRejected"
 #: Event: Warning.
 DEPLOYMENT_REFUSED = "DeploymentRefused"
 
-#: The module was changed by hand after it was deployed. The change is kept, because it may be an emergency rollback.
-#: Action: Change the source, or set the annotation `agentworld.dev/reapply` to a new value to overwrite the change.
+#: A later proposal has changed the module or the agent's key. The change is kept, because it may answer an emergency.
+#: Action: Change the source or the key, or set the annotation `agentworld.dev/reapply` to a new value to overwrite it.
 #: Event: Warning.
 DRIFTED = "Drifted"
 
@@ -493,7 +497,7 @@ SOURCE_MISSING = "SourceMissing"
 #: Event: Warning.
 DUPLICATE_MODULE = "DuplicateModule"
 
-#: A WorldModule cannot be checked or deployed, because its World is starting or does not commit blocks.
+#: A WorldModule or AgentKey cannot be checked or applied, because its World is starting or does not commit blocks.
 #: Action: If this persists, check the conditions of the World.
 WORLD_NOT_READY = "WorldNotReady"
 
@@ -507,6 +511,29 @@ DEACTIVATION_PENDING = "DeactivationPending"
 #: Action: If this is not intended, create a WorldModule for the module, or run `agentworld module deactivate`.
 #: Event: Normal.
 MODULE_UNDECLARED = "ModuleUndeclared"
+
+#: Governance has assigned the key of the AgentKey. The agent may have replaced it since.
+#: Event: Normal.
+KEY_ASSIGNED = "KeyAssigned"
+
+#: Governance has banned the agent of the AgentKey.
+#: Event: Normal.
+AGENT_BANNED = "AgentBanned"
+
+#: An AgentKey is in effect for an ID that no agent has ever registered.
+#: Action: If you meant an existing agent, create an AgentKey with the correct `spec.agentId`.
+#: Event: Warning.
+AGENT_NOT_REGISTERED = "AgentNotRegistered"
+
+#: Another AgentKey describes the same agent. A ban takes precedence, and otherwise the older resource.
+#: Action: Edit the other AgentKey, or delete one of the two.
+#: Event: Warning.
+DUPLICATE_AGENT_KEY = "DuplicateAgentKey"
+
+#: The protocol version of the world is too old for an AgentKey, so the agent's key keeps working.
+#: Action: Set `spec.governance.rules` of the World. See docs/operations/upgrades.md.
+#: Event: Warning.
+PROTOCOL_TOO_OLD = "ProtocolTooOld"
 
 #: Some nodes do not enforce the current certificate, tokens or peer settings yet.
 #: Action: If this persists, check the nodes that the message names, and whether a rolling update is held.

@@ -625,8 +625,11 @@ def _check_unsigned_revocations(observed: ObservedWorld) -> Iterator[Condition]:
 
 def describe_unknown_keys(key_ids: Sequence[str]) -> str:
     """Return the warning for key IDs in ``spec.revoked`` that match no key of the world."""
-    message = f"these IDs in spec.revoked match no key of this world, so they revoke nothing: {listing(key_ids)}"
-    return f"{message}. Run `agentworld keys list` to see the key IDs"
+    message = (
+        f"these IDs in spec.revoked match no validator or governance key, so they revoke nothing: {listing(key_ids)}"
+    )
+    agents = "An agent's key cannot be revoked here: replace it or ban the agent with an AgentKey"
+    return f"{message}. Run `agentworld keys list` to see the key IDs. {agents}"
 
 
 def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:

@@ -103,7 +103,7 @@ exit codes:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="agentworld-operator",
-        description="Kubernetes operator that reconciles World, Validator, MembershipKey and WorldModule resources.",
+        description="Kubernetes operator that runs Worlds with their validators, keys and modules.",
         epilog=_HELP_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -22,9 +22,10 @@ from typing import Any, NamedTuple
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.topology import WORLD_LABEL
+from agentworld_operator.agent_keys.controller import AgentKeyController
 from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout, describe_error
 from agentworld_operator.fence import fenced
-from agentworld_operator.kube import OWN_KINDS, REQUIRED_KINDS
+from agentworld_operator.kube import OWN_KINDS, PROPOSAL_KINDS, REQUIRED_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
 from agentworld_operator.modules.controller import ModuleController
 from agentworld_operator.plan.pod_state import is_status_current, phase_of
@@ -81,7 +82,7 @@ class Scope:
         """Set by a successful list, and cleared when access is denied. The watches start only while it is set."""
         self.restart_watches = asyncio.Event()
         self.kinds: tuple[str, ...] = OWN_KINDS
-        """The custom resources to watch. WorldModule is left out while its CRD or the permission for it is missing."""
+        """The custom resources to watch. An optional kind is left out while its CRD or its permission is missing."""
         self.error = ""
         """Why the last list failed; empty if it succeeded."""
         self.checked_at: float | None = None
@@ -108,6 +109,7 @@ class Controller:
         self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
         self.leadership = Leadership(context.kube, self._name, self, clock=clock)
         self._modules = ModuleController(context, self.leadership, access_to=self._ledger_access, clock=clock)
+        self._agent_keys = AgentKeyController(context, self.leadership, access_to=self._ledger_access, clock=clock)
         self._failing_since: dict[WorldKey, float] = {}
         self._polling: set[WorldKey] = set()
         self._has_listed = False
@@ -132,6 +134,8 @@ class Controller:
             self._context.pending_cleanups.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
         if key is not None:
             self.queue.add(key)
+            if kind in ("World", "AgentKey"):
+                self._agent_keys.request_check(key, is_urgent=kind == "AgentKey")
 
     async def run(self) -> None:
         """Run leader election, the workers, the relists and the polls until cancelled, then release the Leases."""
@@ -141,6 +145,7 @@ class Controller:
                 workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
                 group.create_task(self.queue.run(self._reconcile, workers=workers, detach_seconds=detach_seconds))
                 group.create_task(self._modules.run())
+                group.create_task(self._agent_keys.run())
                 for scope in self.scopes.values():
                     group.create_task(self._relist_forever(scope))
                 group.create_task(self._poll_forever())
@@ -159,6 +164,7 @@ class Controller:
         for key in self._known_keys:
             if key.namespace == namespace:
                 self.queue.add(key)
+                self._agent_keys.request_check(key)
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
         """Warn, in the log and in an Event on each World, that the operator ``other`` manages the namespace."""
@@ -248,7 +254,7 @@ class Controller:
         scope = self.scopes[namespace]
         try:
             listed = {kind: await self._list(scope, kind) for kind in REQUIRED_KINDS}
-            listed |= await self._list_modules(scope)
+            listed |= await self._list_optional(scope)
         except Exception as error:
             message = f"failed to list resources in {scope}: {describe_error(error)}"
             if message != scope.error:
@@ -279,23 +285,29 @@ class Controller:
         for obj in resources:
             if (key := world_of(kind, obj)) is not None:
                 self.queue.add(key)
+                if kind == "AgentKey":
+                    self._agent_keys.request_check(key)
         return resources
 
-    async def _list_modules(self, scope: Scope) -> dict[str, list[Object]]:
-        """List the WorldModules of a scope, by kind, and watch them only while that works.
+    async def _list_optional(self, scope: Scope) -> dict[str, list[Object]]:
+        """List the WorldModules and AgentKeys of a scope, by kind, and watch each kind only while that works.
 
         The CRDs and roles may be managed apart from the chart, and be older. Worlds must be served all the same.
         """
-        try:
-            listed = {"WorldModule": await self._list(scope, "WorldModule")}
-        except KubernetesError as error:
-            remedy = "if this persists, install the CRDs and roles of this version of the chart"
-            log.warning("failed to list the WorldModules in %s: %s; %s", scope, error, remedy)
-            if not error.is_rejection:
-                return {}
-            listed = {}
-            scope.watches.check("WorldModule", [])
-        kinds = (*REQUIRED_KINDS, *listed)
+        listed, watched = {}, []
+        for kind in PROPOSAL_KINDS:
+            try:
+                listed[kind] = await self._list(scope, kind)
+            except KubernetesError as error:
+                remedy = "if this persists, install the CRDs and roles of this version of the chart"
+                log.warning("failed to list the %ss in %s: %s; %s", kind, scope, error, remedy)
+                if error.is_rejection:
+                    scope.watches.check(kind, [])
+                elif kind in scope.kinds:
+                    watched.append(kind)
+            else:
+                watched.append(kind)
+        kinds = (*REQUIRED_KINDS, *watched)
         if kinds != scope.kinds:
             scope.kinds = kinds
             scope.restart_watches.set()
@@ -357,8 +369,10 @@ class Controller:
         except Exception:
             if self._keeps_failing(key):
                 self._modules.queue.add(key)  # their statuses must show the failure too
+                self._agent_keys.on_world_reconciled(key)
             raise
         self._modules.queue.add(key)
+        self._agent_keys.on_world_reconciled(key)
         if outcome.exists:
             self._last_reconciles[key] = _LastReconcile(outcome, self._clock())
         else:

@@ -53,6 +53,7 @@ KINDS = {
     "Validator": Kind(API_VERSION, "validators"),
     "MembershipKey": Kind(API_VERSION, "membershipkeys"),
     "WorldModule": Kind(API_VERSION, "worldmodules"),
+    "AgentKey": Kind(API_VERSION, "agentkeys"),
     "Event": Kind("v1", "events"),
     "Pod": Kind("v1", "pods"),
     "PersistentVolumeClaim": Kind("v1", "persistentvolumeclaims"),
@@ -71,8 +72,10 @@ KINDS = {
 }
 # The custom resources without which no World can be reconciled.
 REQUIRED_KINDS = ("World", "Validator", "MembershipKey")
+# The custom resources that are applied through proposals. They were added later, so their CRDs may be missing.
+PROPOSAL_KINDS = ("WorldModule", "AgentKey")
 # The custom resources that this project defines.
-OWN_KINDS = (*REQUIRED_KINDS, "WorldModule")
+OWN_KINDS = (*REQUIRED_KINDS, *PROPOSAL_KINDS)
 CHILD_KINDS = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
 """The kinds of objects that the operator creates for a World."""
 OPTIONAL_KINDS = ("Ingress", "HTTPRoute")

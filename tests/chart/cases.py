@@ -419,6 +419,27 @@ MODULES = [
 ]
 
 
+def agent_key(name: str = "ada", **spec: Any) -> dict[str, Any]:
+    return resource("AgentKey", name, {"world": "aurora", "agentId": "ada", **spec}, None)
+
+
+PRIVATE_KEY = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n"
+BAN, ONE_CHANGE = agent_key(banned=True), Rule("!= self.banned")
+AGENT_KEYS = [
+    Case("agent key in capitals", agent_key(publicKey=HASH.upper())),
+    Case("agent is banned", BAN, before=agent_key(publicKey=HASH)),
+    Case("ban is lifted", agent_key(publicKey=HASH, banned=False), before=BAN),
+    Case("agent key and ban", agent_key(publicKey=HASH, banned=True), ONE_CHANGE),
+    Case("neither agent key nor ban", agent_key(banned=False), ONE_CHANGE),
+    Case("private agent key", agent_key(publicKey=PRIVATE_KEY), Rule("|| !self.publicKey.contains")),
+    Case("key id for an agent key", agent_key(publicKey=KEY_A), Rule("|| !self.publicKey.matches")),
+    Case("truncated agent key", agent_key(publicKey=HASH[1:]), Rule("|| self.publicKey.contains")),
+    Case("ban moves to another agent", agent_key(agentId="bob", banned=True), immutable("spec.agentId"), before=BAN),
+    Case("ban moves to another world", agent_key(world="other", banned=True), immutable("spec.world"), before=BAN),
+    Case("agent key with a dot", agent_key("a.b", banned=True), Rule("metadata.name.matches")),
+]
+
+
 def balancer(**fields: Any) -> dict[str, Any]:
     return world("gateway.service", {"type": "LoadBalancer", **fields})
 
@@ -474,7 +495,7 @@ EXPOSURE = [
                network={"peers": "Members"}), Rule("self.anonymous in")),
 ]  # fmt: skip
 
-CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *FORMATS, *POD_INPUTS, *EXPOSURE]
+CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *AGENT_KEYS, *FORMATS, *POD_INPUTS, *EXPOSURE]
 
 # The largest objects that the schema allows. They must fit the runtime CEL cost budget and the object size limit.
 LARGEST = [

@@ -15,7 +15,7 @@ import jsonschema  # type: ignore[import-untyped]
 import yaml
 
 ROOT = Path(__file__).parents[2]
-FILES = {kind: f"{kind.lower()}.yaml" for kind in ("World", "Validator", "MembershipKey", "WorldModule")}
+FILES = {kind: f"{kind.lower()}.yaml" for kind in ("World", "Validator", "MembershipKey", "WorldModule", "AgentKey")}
 
 
 @cache

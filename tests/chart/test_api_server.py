@@ -10,11 +10,12 @@ import pytest
 import yaml
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.pods import Image, follower_deployment
 from tests.chart.api_server import GROUP, Answer, ApiServer, plural
-from tests.chart.cases import CASES, LARGEST, Case, Rule
+from tests.chart.cases import CASES, LARGEST, PRIVATE_KEY, Case, Rule, agent_key
 from tests.chart.crd import FILES, ROOT, rules, schema
 from tests.unit.core.manifests.samples import world
 
@@ -57,6 +58,16 @@ def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer
     else:
         assert answer.code in (200, 201), answer.message
         assert parse_manifest(answer.body).spec == parse_manifest(case.manifest).spec, "its defaults are ours"
+
+
+@pytest.mark.parametrize("secret", [PRIVATE_KEY, "c2VjcmV0" * 8, "c2VjcmV0" * 600], ids=["PEM", "base64", "long"])
+def test_a_secret_in_place_of_an_agents_public_key_is_not_quoted(api: ApiServer, secret: str) -> None:
+    manifest = agent_key(publicKey=secret)
+    with pytest.raises(InvalidField) as refused:
+        parse_manifest(manifest)
+    for message in (create(api, manifest).message, json.dumps(refused.value.as_dict()), str(refused.value)):
+        assert "spec.publicKey" in message
+        assert "c2VjcmV0" not in message
 
 
 def test_every_cel_rule_has_a_case_that_violates_it() -> None:

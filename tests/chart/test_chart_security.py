@@ -149,6 +149,8 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("agentworld.dev", "membershipkeys", "get list watch create patch delete"),
         ("agentworld.dev", "worldmodules", "get list watch"),
         ("agentworld.dev", "worldmodules/status", "get patch"),
+        ("agentworld.dev", "agentkeys", "get list watch"),
+        ("agentworld.dev", "agentkeys/status", "get patch"),
         ("", "pods/log", "get"),
         ("", "pods", "get list watch create patch delete"),
         ("", "persistentvolumeclaims", "get list watch create patch delete"),
@@ -203,7 +205,7 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
         assert verbs(granted["view"], "agentworld.dev", plural) == {"get", "list", "watch"}
     assert "create" in verbs(granted["edit"], "agentworld.dev", "worlds")
     assert "patch" in verbs(granted["edit"], "agentworld.dev", "worlds/scale")
-    for plural in ("membershipkeys", "worldmodules"):
+    for plural in ("membershipkeys", "worldmodules", "agentkeys"):
         assert verbs(granted["edit"], "agentworld.dev", plural) == set()
         assert "patch" in verbs(granted["admin"], "agentworld.dev", plural)
     written = {verb for rules in granted.values() for rule in rules for verb in rule["verbs"] if "/status" in str(rule)}

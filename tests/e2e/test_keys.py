@@ -18,7 +18,9 @@ import pytest
 
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.submit import Agent
 from agentworld_client.util.clock import unix_ms
+from agentworld_core.manifests.resources import API_VERSION
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
 from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until, world
@@ -105,6 +107,34 @@ def test_revoked_key_is_rejected_by_all_nodes_and_replaced(
     aurora.wait_reasons("KeyRevoked", "RevocationConverged")
     url = aurora.gateway_url()
     asyncio.run(act(url))
+    asyncio.run(verify(url))
+
+
+def test_an_agent_key_is_replaced_and_then_banned(aurora: RunningWorld) -> None:
+    url, namespace = aurora.gateway_url(), aurora.namespace
+    old, new = keys.generate(), keys.generate()
+    agent_id = f"agent-{old.key_id[:12]}"
+
+    async def is_accepted(signer: Ed25519Signer, kind: str, **payload: Any) -> bool:
+        async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
+            action = Agent(signer, world_id="aurora", actor_id=agent_id).act(kind, payload)
+            [receipt] = await client.submit([action], wait=True)
+        return bool(receipt.get("ok"))
+
+    def apply(**change: Any) -> str:
+        spec = {"world": "aurora", "agentId": agent_id, **change}
+        metadata = {"name": agent_id}
+        namespace.apply({"apiVersion": API_VERSION, "kind": "AgentKey", "metadata": metadata, "spec": spec})
+        namespace.kubectl("wait", f"agentkey/{agent_id}", "--for=condition=Ready", f"--timeout={TIMEOUT_SECONDS}s")
+        return str(namespace.condition("agentkey", agent_id, "Ready")["reason"])
+
+    assert asyncio.run(is_accepted(old, "agent.register", position=[0, 0]))
+    assert apply(publicKey=new.public_key.hex()) == "KeyAssigned"
+    assert [asyncio.run(is_accepted(signer, "agent.move", to=[1, 1])) for signer in (old, new)] == [False, True]
+    assert apply(banned=True) == "AgentBanned"
+    aurora.wait_reasons("KeyAssigned", "AgentBanned")
+    namespace.kubectl("delete", "agentkey", agent_id)
+    assert not asyncio.run(is_accepted(new, "agent.register", position=[0, 0]))
     asyncio.run(verify(url))
 
 

@@ -1,4 +1,4 @@
-"""A WorldModule in a local world, with real processes and real builds."""
+"""A WorldModule and an AgentKey in a local world, with real processes and real builds."""
 
 from __future__ import annotations
 
@@ -76,4 +76,16 @@ async def test_a_module_is_deployed_edited_reverted_and_pruned_and_keeps_its_sta
 
         await local.apply(*manifests(RULES))
         assert await add() == 46
+
+        # An AgentKey bans the agent, and gives it its key back while a module is being deployed.
+        spec = {"world": "aurora", "agentId": agent.actor_id}
+        await local.apply(resource("AgentKey", "player", **spec, banned=True))
+        assert await add() is None
+        key = resource("AgentKey", "player", **spec, publicKey=agent.signer.public_key.hex())
+        await local.apply(key, *manifests(RULES.replace("+= STEP", "+= 10 * STEP")))
+        [assigned] = (await local.settled()).agent_keys
+        assert (assigned.reason, assigned.registered) == ("KeyAssigned", True)
+        async with local.client() as client:
+            await client.submit(registrations([agent]), wait=True)
+        assert await add() == 66
         await verify(state.gateway)

@@ -22,7 +22,7 @@ PATIENCE = 90
 """Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
 eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 
-WATCHED = ("World", "Validator", "MembershipKey", "WorldModule", *WATCHED_CHILDREN)
+WATCHED = ("World", "Validator", "MembershipKey", "WorldModule", "AgentKey", *WATCHED_CHILDREN)
 
 
 @pytest.mark.parametrize("trouble", [401, 500])

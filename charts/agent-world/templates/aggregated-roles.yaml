@@ -1,6 +1,6 @@
 {{- if and .Values.rbac.create .Values.rbac.aggregate }}
 # Extend the built-in roles: view can read our resources, edit can also run worlds, and only admin can change keys
-# and modules. The operator signs a WorldModule with the governance keys, so both need the same protection.
+# and modules. The operator signs a WorldModule or an AgentKey with the governance keys, so all need the same protection.
 # Keys are restricted because a user who can edit a governance MembershipKey controls which validators vote.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -14,7 +14,7 @@ rules:
     resources: [worlds, worlds/status, worlds/scale, validators, validators/status, membershipkeys, membershipkeys/status]
     verbs: [get, list, watch]
   - apiGroups: [agentworld.dev]
-    resources: [worldmodules, worldmodules/status]
+    resources: [worldmodules, worldmodules/status, agentkeys, agentkeys/status]
     verbs: [get, list, watch]
   # The operator's Lease shows whether an operator is active in the namespace, and when it last was.
   - apiGroups: [coordination.k8s.io]
@@ -46,6 +46,6 @@ metadata:
     {{- include "agent-world.labels" . | nindent 4 }}
 rules:
   - apiGroups: [agentworld.dev]
-    resources: [membershipkeys, worldmodules]
+    resources: [membershipkeys, worldmodules, agentkeys]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}

@@ -29,7 +29,8 @@ class GovernanceView:
 
     world_id: str
     governance: Governance
-    base: str  #: the hash of the world's manifest, which changes with every applied proposal
+    base: str  #: the hash of the world's manifest
+    manifest_version: int  #: increases with every applied proposal
     proposals: list[Proposal]  #: oldest first
     open_count: int
 
@@ -41,14 +42,15 @@ async def read_base(client: GatewayClient) -> str:
 
 async def read_governance(client: GatewayClient) -> GovernanceView:
     """Read the active governance keys and the open proposals."""
-    base = await read_base(client)
+    manifest = await read_record(client, ManifestRecord) or ManifestRecord()
     # The latest directory may not be active yet, and the world would refuse its new keys.
     directory = await client.directory((await client.status())["directory"]["epoch"])
     count = await read_record(client, ProposalCount) or ProposalCount()
     return GovernanceView(
         world_id=directory.world_id,
         governance=governance_of(directory),
-        base=base,
+        base=manifest.hash,
+        manifest_version=manifest.version,
         proposals=await _read_open_proposals(client, count),
         open_count=count.open,
     )

@@ -1,1 +1,1 @@
-"""Schemas, parsing and validation of the World, Validator, MembershipKey and WorldModule resources."""
+"""Schemas, parsing and validation of the custom resources."""

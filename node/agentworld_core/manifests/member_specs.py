@@ -161,7 +161,8 @@ class RevokedSpec:
         Rule("self == oldSelf", "an entry of revoked cannot be changed, because it has been signed and published"),
     )
 
-    key_id: Annotated[str, key_identifier]  #: Id of the key to revoke, as listed in status.keys.
+    #: Id of the key to revoke, as listed in status.keys. For the key of an agent, create an AgentKey instead.
+    key_id: Annotated[str, key_identifier]
     #: Human-readable reason for the revocation, which is recorded with it.
     reason: Annotated[str, text(256, minLength=1)] = "unspecified"
     #: Time of the revocation. Defaults to the time at which the operator processes this entry.

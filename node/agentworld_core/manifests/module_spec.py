@@ -23,7 +23,7 @@ from agentworld_core.manifests.fields import (
 AUTOMATIC = "Automatic"
 MANUAL = "Manual"
 REAPPLY_ANNOTATION = "agentworld.dev/reapply"
-"""A new value of this annotation on a WorldModule overwrites rules that were changed by hand."""
+"""A new value of this annotation on a WorldModule or an AgentKey overwrites a change that was made by hand."""
 
 _MAX_PARAMETERS = 64
 _MAX_PARAMETER_DEPTH = 16

@@ -1,4 +1,4 @@
-"""The resource kinds World, Validator, MembershipKey and WorldModule, and the parser for their manifests.
+"""The resource kinds World, Validator, MembershipKey, WorldModule and AgentKey, and the parser for their manifests.
 
 ``parse_manifest`` applies the defaults and validates the fields itself instead of relying on the API server. A manifest
 therefore has the same meaning under the local supervisor, and on a cluster whose CRDs are older than the operator.
@@ -9,11 +9,12 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Mapping
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, get_args
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import ID_PATTERN, is_id
+from agentworld_core.manifests.agent_key_spec import AgentKeySpec
 from agentworld_core.manifests.fields import (
     Check,
     InvalidManifest,
@@ -70,10 +71,11 @@ def _read_metadata(value: object) -> Metadata:
 
 def _name_rule(kind: str) -> Rule:
     """Return the CEL rule that requires the name of a resource of this kind to be a valid id."""
+    article = "an" if kind.startswith("A") else "a"
     return Rule(
         f"self.metadata.name.matches('^{ID_PATTERN}$')",
-        f"the name of a {kind} must consist of 1 to 63 lower-case letters, digits or '-', and must start and end with a"
-        " letter or digit",
+        f"the name of {article} {kind} must consist of 1 to 63 lower-case letters, digits or '-', and must start and"
+        " end with a letter or digit",
     )
 
 
@@ -153,8 +155,20 @@ class WorldModule(_ResourceBase):
     spec: WorldModuleSpec  #: Desired state of the WorldModule.
 
 
-Resource = World | Validator | MembershipKey | WorldModule
-_KINDS: dict[str, type[Resource]] = {kind.__name__: kind for kind in (World, Validator, MembershipKey, WorldModule)}
+@dataclass(frozen=True, kw_only=True)
+class AgentKey(_ResourceBase):
+    """AgentKey replaces the key of an agent in a World, or bans the agent.
+
+    The change is made through the world's governance. Deleting the resource does not undo it.
+    """
+
+    RULES: ClassVar = (_name_rule("AgentKey"),)
+
+    spec: AgentKeySpec  #: Desired state of the AgentKey.
+
+
+Resource = World | Validator | MembershipKey | WorldModule | AgentKey
+_KINDS: dict[str, type[Resource]] = {kind.__name__: kind for kind in get_args(Resource)}
 KINDS = tuple(_KINDS)
 _TYPE_CHECKS = {
     "apiVersion": required(matching(re.escape(API_VERSION), "is not a supported API version", f"use {API_VERSION}")),

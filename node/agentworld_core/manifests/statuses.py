@@ -1,4 +1,4 @@
-"""The status schemas of World, Validator, MembershipKey and WorldModule.
+"""The status schemas of the custom resources.
 
 The operator builds each status as a plain dictionary, so these classes are never instantiated. They declare the fields
 for the CRDs, and the list lengths to which the operator truncates a status before it writes it.
@@ -506,3 +506,20 @@ class WorldModuleStatus:
     #: Governance keys or parties whose approval the open proposal still lacks.
     missing_signatures: Annotated[tuple[str, ...], items(text(256), 64)] = ()
     summary: ModuleSummary | None = None  #: Shortened fields for the columns of `kubectl get`.
+
+
+@dataclass(frozen=True, kw_only=True)
+class AgentKeyStatus:
+    """Most recently observed state of the AgentKey. If it is lost, the change is made again unless it is in effect."""
+
+    observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
+    conditions: Conditions = ()  #: Current conditions of the AgentKey: Ready, Reconciling and Stalled.
+    #: Progress of the change, with which the operator recognizes drift or a rejection. The format is internal.
+    checkpoint: Annotated[str, text(128)] = ""
+    #: Height of the block in which the change came into effect. Not set if that was long before this resource existed.
+    since_height: Number = None
+    #: Whether an agent has ever registered with this id. If it is false unexpectedly, check spec.agentId for a typo.
+    registered: bool | None = None
+    proposal: Number = None  #: Number of the governance proposal for the change.
+    #: Governance keys or parties whose approval the open proposal still lacks.
+    missing_signatures: Annotated[tuple[str, ...], items(text(256), 64)] = ()

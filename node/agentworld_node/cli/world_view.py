@@ -115,7 +115,7 @@ def _without_problems(state: WorldState) -> WorldState:
     The first state is compared with this baseline, so that problems that exist from the start are reported too.
     """
     nodes = [dataclasses.replace(node, phase="Starting") if node.phase == "Failed" else node for node in state.nodes]
-    return dataclasses.replace(state, nodes=tuple(nodes), problems=(), modules=())
+    return dataclasses.replace(state, nodes=tuple(nodes), problems=(), modules=(), agent_keys=())
 
 
 def headline(state: WorldState) -> str:
@@ -183,6 +183,8 @@ def print_world(state: WorldState) -> None:
         console.print(f"[green]progress[/] {escape(state.progress)}")
     if state.keys:
         console.print(rows_text(["Key", "Signs for", "Generation", "Key ID", "State", ""], key_rows(state)))
+    if state.agent_keys:
+        console.print(rows_text(["AgentKey", "Agent", "Phase", "Reason", "Since height"], _agent_key_rows(state)))
     if state.revocations:
         rows = [
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations
@@ -197,12 +199,26 @@ def print_world(state: WorldState) -> None:
     for module in state.modules:
         for change in module.for_clients:
             console.print(f"for clients: {change}", markup=False)
-    for problem in (*state.problems, *state.describe_modules("Stalled")):
+    for problem in (*state.problems, *state.describe_resources("Stalled")):
         console.print(f"[red]problem[/] {escape(problem)}")
-    for note in (*state.notes, *state.describe_modules("Waiting"), *state.describe_modules("Progressing")):
+    pending = [*state.describe_resources("Waiting"), *state.describe_resources("Progressing")]
+    for note in (*state.notes, *pending, *state.describe_unregistered()):
         console.print(f"[yellow]note[/] {escape(note)}")
     if state.undeclared_modules:
         console.print(f"[yellow]note[/] {escape(describe_undeclared(state.undeclared_modules))}")
+
+
+def _agent_key_rows(state: WorldState) -> list[tuple[object, ...]]:
+    return [
+        (
+            key.name,
+            key.agent_id,
+            Text(key.phase, style=_STYLES.get(key.phase, "")),
+            key.reason,
+            key.since_height or None,
+        )
+        for key in state.agent_keys
+    ]
 
 
 def print_access(state: WorldState) -> None:

@@ -39,8 +39,8 @@ class ControlClient:
     ) -> ApplyResult:
         """Apply manifests to the running world, or only validate them with ``dry_run``, and return the outcome of each.
 
-        With ``prune``, all other WorldModules are removed. If any manifest is invalid, raise RefusedManifests; none is
-        applied then.
+        With ``prune``, all other WorldModules and AgentKeys are removed. If any manifest is invalid, raise
+        RefusedManifests; none is applied then.
         """
         documents = [{"source": source, "manifest": document} for source, document in to_documents(manifests)]
         body: dict[str, Any] = {"documents": documents, "dry_run": dry_run}

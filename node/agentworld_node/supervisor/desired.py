@@ -19,7 +19,15 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import changed_fields, fields_of
 from agentworld_core.manifests.member_specs import ValidatorSpec
 from agentworld_core.manifests.pod_template import ValidatorTemplate
-from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World, WorldModule
+from agentworld_core.manifests.resources import (
+    AgentKey,
+    MembershipKey,
+    Metadata,
+    Resource,
+    Validator,
+    World,
+    WorldModule,
+)
 from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.planning.member_changes import explain_too_many_leaving
@@ -32,7 +40,7 @@ CREATED, CONFIGURED, UNCHANGED, PRUNED = "created", "configured", "unchanged", "
 
 @dataclass(frozen=True)
 class DesiredState:
-    """All manifests of one world: exactly one World, and any Validators, MembershipKeys and WorldModules."""
+    """All manifests of one world: exactly one World, and any resources that refer to it."""
 
     items: tuple[LoadedManifest, ...]
 
@@ -44,6 +52,11 @@ class DesiredState:
     def modules(self) -> list[LoadedManifest]:
         """The manifests of the WorldModules."""
         return [item for item in self.items if isinstance(item.resource, WorldModule)]
+
+    @property
+    def agent_keys(self) -> tuple[AgentKey, ...]:
+        """The parsed AgentKeys."""
+        return tuple(item.resource for item in self.items if isinstance(item.resource, AgentKey))
 
     @property
     def world(self) -> World:
@@ -105,8 +118,8 @@ def merge_manifests(
 ) -> tuple[DesiredState, list[Outcome]]:
     """Merge manifests into the current desired state, and return the new state and the outcome for each manifest.
 
-    With ``prune``, the WorldModules that are not in ``manifests`` are removed. Raise RefusedManifests if the result is
-    invalid. The other arguments describe the existing world:
+    With ``prune``, the WorldModules and AgentKeys that are not in ``manifests`` are removed. Raise RefusedManifests if
+    the result is invalid. The other arguments describe the existing world:
 
     - ``has_genesis`` is whether it has a genesis, which makes some fields immutable.
     - ``signing_keys`` maps the name of each Validator that has already signed to the MembershipKey that holds its keys.
@@ -135,7 +148,9 @@ def merge_manifests(
         merged[item.identity] = item
     applied = {item.identity for item in manifests}
     sources = {item.config_map_name: item.files for item in manifests}
-    for item in [item for item in merged.values() if item.config_map_name and item.identity not in applied]:
+    for item in [item for item in merged.values() if item.identity not in applied]:
+        if not isinstance(item.resource, WorldModule | AgentKey):
+            continue
         files = sources.get(item.config_map_name, item.files)
         if prune:
             del merged[item.identity]
@@ -144,6 +159,7 @@ def merge_manifests(
             merged[item.identity] = dataclasses.replace(item, files=files)
             outcomes.append(Outcome(*item.identity, CONFIGURED))
     complaints += _check_modules(merged.values())
+    complaints += _check_agent_keys(merged.values())
     complaints += _check_revoked(current, merged.values())
     complaints += _check_worlds(list(merged.values()))
     if complaints:
@@ -189,6 +205,25 @@ def _check_modules(items: Iterable[LoadedManifest]) -> list[Complaint]:
                 field="spec.source.configMapRef.name",
                 value=item.config_map_name,
                 remedy="rename one of the directories",
+            )
+            complaints.append(Complaint(item.source, str(item), error))
+    return complaints
+
+
+def _check_agent_keys(items: Iterable[LoadedManifest]) -> list[Complaint]:
+    """Return complaints about AgentKeys for the same agent."""
+    complaints = []
+    by_agent_id: dict[str, LoadedManifest] = {}
+    for item in items:
+        if not isinstance(item.resource, AgentKey):
+            continue
+        first = by_agent_id.setdefault(item.resource.spec.agent_id, item)
+        if first is not item:
+            error = InvalidField(
+                f"{first} already describes this agent",
+                field="spec.agentId",
+                value=item.resource.spec.agent_id,
+                remedy=f"use the name {first.resource.name} to replace it",
             )
             complaints.append(Complaint(item.source, str(item), error))
     return complaints
@@ -357,6 +392,7 @@ _KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
     Validator: ("spec.identity", *(f"spec.{name}" for name in fields_of(ValidatorTemplate))),
     MembershipKey: ("spec.secretRef",),
     WorldModule: (),
+    AgentKey: (),
 }
 # The local equivalent of some of these fields, which is appended to their warning.
 _LOCAL_EQUIVALENTS = {

@@ -12,13 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import logging
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import cast
-from urllib.parse import urlsplit
 
-from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
@@ -31,16 +30,14 @@ from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import module_status
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.proposals.status import Blocked
-from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
-from agentworld_control.signature_collector import governance_signers
-from agentworld_core.errors import AgentWorldError
+from agentworld_control.proposals.step import find_suspension
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.endpoints import find_endpoint
+from agentworld_node.supervisor.ledger_step import as_served, run_on_ledger
 from agentworld_node.supervisor.manifests import LoadedManifest
 from agentworld_node.supervisor.module_store import ModuleStore
-from agentworld_node.supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState, build_module_state
+from agentworld_node.supervisor.status import ModuleState, WorldState, build_module_state
 from agentworld_node.supervisor.world_dir import WorldDir
 
 log = logging.getLogger(__name__)
@@ -89,7 +86,7 @@ class ModuleDeployer:
 
     def with_modules(self, world: WorldState) -> WorldState:
         """Add the statuses of the modules to the status of the world, which is settled only if they are too."""
-        modules = tuple(_as_served(self._current_state(module_id), world) for module_id in self._module_ids())
+        modules = tuple(as_served(self._current_state(module_id), world) for module_id in self._module_ids())
         are_settled = all(module.phase in ("Active", "Waiting") for module in modules)
         return dataclasses.replace(
             world,
@@ -218,27 +215,13 @@ class ModuleDeployer:
         async def save(checkpoint: str) -> None:
             self._store.update(module_id, checkpoint=checkpoint)
 
-        declared = self._declared()
-        if suspension := find_suspension(declared.world):
-            return suspension
-        node = next((node for node in world.nodes if node.phase == "Voting"), None)
-        if node is None or world.phase != "Running":
-            return waiting_for_quorum(declared.world)
-        signers = governance_signers(self._world_dir, declared.topology())
         stored = self._store.record(module_id).checkpoint
-        endpoint = find_endpoint(self._world_dir.folder, node.node_id, client_port=urlsplit(node.url).port or 0)
-        client = GatewayClient(endpoint.url, credentials=endpoint.credentials)
-        try:
-            async with client:
-                if module is None:
-                    step = deactivate_module(client, module_id, signers=signers, checkpoint=stored, save=save)
-                else:
-                    step = deploy_module(
-                        client, module, signers=signers, manual=manual, revision=revision, checkpoint=stored, save=save
-                    )
-                return await run_step(step, declared.world)
-        except AgentWorldError as error:
-            return Blocked(reasons.DEPLOYING, f"retrying after an error: {error}")
+        if module is None:
+            step = functools.partial(deactivate_module, module_id=module_id)
+        else:
+            step = functools.partial(deploy_module, module=module, manual=manual, revision=revision)
+        step = functools.partial(step, checkpoint=stored, save=save)
+        return await run_on_ledger(step, world, world_dir=self._world_dir, declared=self._declared())
 
     def _report(
         self, module_id: str, item: LoadedManifest | None, outcome: Deployment | Blocked, *, desired_hash: str = ""
@@ -257,12 +240,3 @@ class ModuleDeployer:
         )
         self._store.update(module_id, status=status)
         self._states[module_id] = item, build_module_state(record.name, module_id, status=status)
-
-
-def _as_served(module: ModuleState, world: WorldState) -> ModuleState:
-    """Show an active module as progressing while a gateway would still check actions against the previous rules."""
-    heights = [node.height for node in world.nodes if node.kind == "gateway" and node.phase in RESPONSIVE_PHASES]
-    if module.phase != "Active" or all(height >= module.since_height for height in heights):
-        return module
-    message = f"waiting for the gateways to reach height {module.since_height}"
-    return dataclasses.replace(module, phase="Progressing", reason=reasons.DEPLOYING, message=message)

@@ -40,7 +40,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.manifests.resources import World, WorldModule
+from agentworld_core.manifests.resources import AgentKey, World, WorldModule
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule
@@ -338,8 +338,9 @@ class WorldReconciler:
         The backup is rewritten only if it has changed. If encryption is unavailable, log a warning once and continue.
         """
         previous, world_dir = self._world_dir.sealed_keys(), self._world_dir
-        # Module sources could exceed the size limit of the backup. The blocks contain the built code.
-        items = [item for item in self.declared.items if not isinstance(item.resource, WorldModule)]
+        # Module sources could exceed the size limit of the backup. The blocks contain the built code. They also
+        # contain the effect of an AgentKey, which would override later proposals if it came back without its status.
+        items = [item for item in self.declared.items if not isinstance(item.resource, WorldModule | AgentKey)]
         backup = world_dir.build_key_backup([strip_to_manifest(item.manifest) for item in items], topology)
         try:
             sealed = seal(

@@ -115,34 +115,64 @@ class ModuleState:
         return f"{self.reason}: WorldModule {self.name}: {self.message}"
 
 
+@dataclass(frozen=True, kw_only=True)
+class AgentKeyState:
+    """The status of one AgentKey, with the same values as on Kubernetes and the phases of a ``ModuleState``."""
+
+    name: str
+    agent_id: str
+    phase: str = "Progressing"
+    reason: str = ""
+    message: str = ""
+    since_height: int = 0
+    registered: bool | None = None
+    proposal: int = 0
+    missing_signatures: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return f"{self.reason}: AgentKey {self.name}: {self.message}"
+
+
 _WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
 
 
-def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) -> ModuleState:
-    """Convert the Kubernetes status of a WorldModule to its row in the status of a world."""
+def _common_fields(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that a ModuleState and an AgentKeyState take from a Kubernetes status."""
     conditions = {row["type"]: row for row in status["conditions"]}
     summary = conditions.get(reasons.READY) or conditions[reasons.RECONCILING]
     if conditions[reasons.STALLED]["status"] == reasons.TRUE:
         phase = "Stalled"
-    elif summary["reason"] == reasons.ACTIVE:
+    elif (summary["type"], summary["status"]) == (reasons.READY, reasons.TRUE):
         phase = "Active"
     elif summary["reason"] in _WAITING_REASONS:
         phase = "Waiting"
     else:
         phase = "Progressing"
-    degraded = conditions.get(reasons.DEGRADED, {})
+    return {
+        "phase": phase,
+        "reason": summary["reason"],
+        "message": summary["message"],
+        "since_height": status.get("sinceHeight", 0),
+        "proposal": status.get("proposal", 0),
+        "missing_signatures": tuple(status.get("missingSignatures", ())),
+    }
+
+
+def build_agent_key_state(name: str, agent_id: str, *, status: Mapping[str, Any]) -> AgentKeyState:
+    """Convert the Kubernetes status of an AgentKey to its row in the status of a world."""
+    return AgentKeyState(name=name, agent_id=agent_id, registered=status.get("registered"), **_common_fields(status))
+
+
+def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) -> ModuleState:
+    """Convert the Kubernetes status of a WorldModule to its row in the status of a world."""
+    degraded = {row["type"]: row for row in status["conditions"]}.get(reasons.DEGRADED, {})
     return ModuleState(
         name=name,
         module_id=module_id,
-        phase=phase,
-        reason=summary["reason"],
-        message=summary["message"],
+        **_common_fields(status),
         version=status.get("version", ""),
         source_hash=status.get("sourceHash", ""),
-        since_height=status.get("sinceHeight", 0),
-        proposal=status.get("proposal", 0),
         for_clients=tuple(status.get("forClients", ())),
-        missing_signatures=tuple(status.get("missingSignatures", ())),
         failure=degraded["message"] if degraded.get("status") == reasons.TRUE else "",
     )
 
@@ -188,6 +218,7 @@ class WorldState:
     party: str = ""
     others: tuple[MemberState, ...] = ()
     modules: tuple[ModuleState, ...] = ()
+    agent_keys: tuple[AgentKeyState, ...] = ()
     undeclared_modules: tuple[str, ...] = ()
     """The IDs of the active modules that neither a WorldModule nor the genesis declares."""
     may_have_secrets: bool = True
@@ -212,9 +243,14 @@ class WorldState:
         """Whether the World sets ``gateway.access.players``, so that each player needs a token of its own."""
         return "players" in self.access
 
-    def describe_modules(self, phase: str) -> list[str]:
-        """Return the reason and message of each module that is in this phase."""
-        return [str(module) for module in self.modules if module.phase == phase]
+    def describe_resources(self, phase: str) -> list[str]:
+        """Return the reason and message of each WorldModule and AgentKey that is in this phase."""
+        modules = [str(module) for module in self.modules if module.phase == phase]
+        return modules + [str(key) for key in self.agent_keys if key.phase == phase]
+
+    def describe_unregistered(self) -> list[str]:
+        """Return the message of each AgentKey that is in effect for an ID that no agent has registered."""
+        return [str(key) for key in self.agent_keys if key.phase == "Active" and not key.registered]
 
     @property
     def is_up(self) -> bool:
@@ -254,6 +290,7 @@ class WorldState:
             "revocations": RevocationState,
             "others": MemberState,
             "modules": ModuleState,
+            "agent_keys": AgentKeyState,
         }
         for name, cls in row_classes.items():
             fields[name] = tuple(cls(**known_fields(cls, item)) for item in data.get(name, ()))
@@ -300,6 +337,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
             lines.append(f"{key.name} now signs with key {key.active_key_id}")
     lines += _revocation_lines(before, after)
     lines += _module_lines(before, after)
+    lines += [str(key) for key in after.agent_keys if key.phase != "Progressing" and key not in before.agent_keys]
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
     lines += [f"resolved: {problem}" for problem in before.problems if problem not in after.problems]
     lines += [note for note in after.notes if note not in before.notes]

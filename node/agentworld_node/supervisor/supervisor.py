@@ -41,6 +41,7 @@ from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.revocations import plan_revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_node.supervisor.access_secrets import claim_stored_secrets, save_access_secrets
+from agentworld_node.supervisor.agent_keys import AgentKeyKeeper
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
@@ -102,6 +103,7 @@ class Supervisor:
         self._poller = StatusPoller(self._world_dir.folder)
         self._declared = DesiredState(())
         self._modules = ModuleDeployer(self._world_dir, lambda: self._declared)
+        self._agent_keys = AgentKeyKeeper(self._world_dir, lambda: self._declared)
         self._directory: Directory | None = None
         self._unknown_key_ids: tuple[str, ...] = ()
         self._copy_warnings: list[str] = []
@@ -237,17 +239,20 @@ class Supervisor:
     def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False, prune: bool = False) -> ApplyResult:
         """Merge manifests into the desired state, store it and trigger a reconcile. With ``dry_run``, only validate.
 
-        With ``prune``, all other WorldModules are removed. If the manifests are rejected, raise RefusedManifests or
-        InvalidField and change nothing.
+        With ``prune``, all other WorldModules and AgentKeys are removed. If the manifests are rejected, raise
+        RefusedManifests or InvalidField and change nothing.
         """
         declared, outcomes = self._merge(manifests, prune=prune)
         applied = ApplyResult(outcomes, self._notices(declared, manifests))
         if not dry_run:
             self._world_dir.save_manifests(declared.manifests())
             self._declared = declared
-            self.state = self._modules.with_modules(dataclasses.replace(self.state, settled=False))
+            self.state = self._with_resources(dataclasses.replace(self.state, settled=False))
             self._wake.set()
         return applied
+
+    def _with_resources(self, state: WorldState) -> WorldState:
+        return self._agent_keys.with_agent_keys(self._modules.with_modules(state))
 
     def _merge(
         self, manifests: Sequence[LoadedManifest], *, prune: bool = False
@@ -404,6 +409,7 @@ class Supervisor:
                 self._wake.clear()
                 await self._check_world_dir(fleet)
                 busy = await self._reconcile(reconciler, fleet)
+                self._agent_keys.start_pass(self.state)
                 self._modules.start_pass(self.state)
                 self._on_state(self.state)
                 with contextlib.suppress(OSError):  # the reconcile reports a full disk
@@ -416,6 +422,7 @@ class Supervisor:
             self._on_state(self.state)
             with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
                 reconciler.save_reached_height()
+            await self._agent_keys.close()
             await self._modules.close()
             await fleet.stop()
             if self._lock.is_held():
@@ -470,8 +477,8 @@ class Supervisor:
             self.state = dataclasses.replace(self.state, settled=False)
         is_busy = result.acted or not self.state.settled
         self._modules.observe(result.observed)
-        self.state = self._modules.with_modules(self.state)
-        return is_busy or bool(self.state.describe_modules("Progressing"))
+        self.state = self._with_resources(self.state)
+        return is_busy or bool(self.state.describe_resources("Progressing"))
 
     async def _find_running_copies(self) -> list[str]:
         """Return a warning for each copy of this world's directory that another supervisor on this machine is running.

@@ -129,7 +129,7 @@ def _exit_error(output_file: Path) -> NotAvailable:
 async def until_settled(client: ControlClient) -> WorldState:
     """Wait until the world has converged on its manifests, and return its status.
 
-    Raise WorldFailed if the world is blocked, has a stalled module or has the same problems for 30 seconds, and
+    Raise WorldFailed if the world is blocked, has a stalled resource or has the same problems for 30 seconds, and
     TimedOut after 180 seconds without progress in loading or restoring data.
     """
     loop = asyncio.get_running_loop()
@@ -140,7 +140,7 @@ async def until_settled(client: ControlClient) -> WorldState:
         state = await client.world()
         if state.settled:
             return state
-        _check_modules(state)
+        _check_stalled(state)
         if loading.advances(state):
             waiting_since = problems_since = loop.time()
         if state.problems != problems:
@@ -155,26 +155,26 @@ async def until_settled(client: ControlClient) -> WorldState:
 
 
 async def until_deployed(client: ControlClient) -> WorldState:
-    """Wait until each WorldModule is active or waits for the user, and return the status of the world.
+    """Wait until each WorldModule and AgentKey is active or waits for the user, and return the status of the world.
 
-    Raise WorldFailed if a module is stalled, and TimedOut after 180 seconds.
+    Raise WorldFailed if one is stalled, and TimedOut after 180 seconds.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + SETTLE_TIMEOUT_SECONDS
     while True:
         state = await client.world()
-        _check_modules(state)
+        _check_stalled(state)
         # A party cannot control when the other parties start.
-        if not state.describe_modules("Progressing") or (state.party and state.phase != "Running"):
+        if not state.describe_resources("Progressing") or (state.party and state.phase != "Running"):
             return state
         if loop.time() > deadline:
-            raise TimedOut("timed out waiting for the modules to become active", remedy=_describe_problems(state))
+            raise TimedOut("timed out waiting for the WorldModules and AgentKeys", remedy=_describe_problems(state))
         await asyncio.sleep(POLL_SECONDS)
 
 
-def _check_modules(state: WorldState) -> None:
-    """Raise WorldFailed if a module cannot be deployed without action by the user."""
-    if stalled := state.describe_modules("Stalled"):
+def _check_stalled(state: WorldState) -> None:
+    """Raise WorldFailed if a WorldModule or an AgentKey cannot take effect without action by the user."""
+    if stalled := state.describe_resources("Stalled"):
         raise WorldFailed("\n".join(stalled), remedy="the world keeps running; update it with `agentworld apply`")
 
 
@@ -206,5 +206,5 @@ async def stop_world(folder: Path) -> bool:
 def _describe_problems(state: WorldState) -> str:
     """Join the world's problems, node messages and notes into the remedy of an error."""
     nodes = [f"{node.node_id}: {node.phase.lower()}, {node.message}" for node in state.nodes if node.message]
-    modules = state.describe_modules("Progressing")
-    return "; ".join([*state.problems, *nodes, *modules, *state.notes]) or "run `agentworld status` for details"
+    resources = state.describe_resources("Progressing")
+    return "; ".join([*state.problems, *nodes, *resources, *state.notes]) or "run `agentworld status` for details"

@@ -14,9 +14,10 @@ from collections.abc import Callable, Mapping
 from agentworld_operator.errors import NotLeading, describe_error
 from agentworld_operator.fence import fenced
 from agentworld_operator.leadership import Leadership
-from agentworld_operator.modules.reconcile import RETRY_SECONDS, have_sources_changed, reconcile_modules
+from agentworld_operator.modules.reconcile import have_sources_changed, reconcile_modules
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.governed import RETRY_SECONDS
 from agentworld_operator.reconcile.ledger_access import LedgerAccess
 
 log = logging.getLogger(__name__)

@@ -23,28 +23,30 @@ from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import describe_deployment
 from agentworld_control.proposals.status import Blocked
-from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
+from agentworld_control.proposals.step import run_step, waiting_for_quorum
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import World, WorldModule, parse_manifest
-from agentworld_operator.errors import AlreadyExists, KubernetesError, NotLeading, describe_error
+from agentworld_operator.errors import KubernetesError, NotLeading, describe_error
 from agentworld_operator.modules.build import ModuleBuild
 from agentworld_operator.modules.report import report_module
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
+from agentworld_operator.reconcile.governed import (
+    FOLLOW_UP_SECONDS,
+    RETRY_SECONDS,
+    describe_failure,
+    is_in_grace,
+    list_resources,
+    parse_running_world,
+)
 from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
-from agentworld_operator.reconcile.read import resources_of
-from agentworld_operator.reconcile.report import degraded_reason_of
-from agentworld_operator.resources.objects import Object, digest_of, files_of, is_deleting, metadata_of, name_of
-from agentworld_operator.resources.status import conditions_of
+from agentworld_operator.resources.objects import Object, digest_of, files_of, metadata_of, name_of
 
 log = logging.getLogger(__name__)
-
-FOLLOW_UP_SECONDS = 1.0
-RETRY_SECONDS = 10.0
 
 MAX_CONFIG_MAP_BYTES = 1024 * 1024
 """The API server's limit for the total size of a ConfigMap's entries."""
@@ -63,26 +65,16 @@ async def reconcile_modules(
     context: Context, namespace: str, *, world_name: str, access: LedgerAccess | None
 ) -> ModulesOutcome:
     """Bring the modules of one World as close to their WorldModules as is possible now, and write their statuses."""
-    try:
-        listed = resources_of(world_name, await context.kube.find("WorldModule", namespace))
-    except KubernetesError as error:
-        if error.status not in (403, 404):
-            raise
-        # The CRD or the permission is missing, which the controller logs. This must not count as a deletion.
+    resources = await list_resources(context.kube, "WorldModule", namespace=namespace, world_name=world_name)
+    if resources is None:
         return ModulesOutcome()
-    resources = [raw for raw in listed if not is_deleting(raw)]
     raw_world = await context.kube.get("World", namespace, world_name)
-    if raw_world is None or is_deleting(raw_world):
-        message = f"World {world_name} does not exist in this namespace. Create it"
-        for raw in resources:
-            await report_module(context, raw, Blocked(reason=reasons.WORLD_MISSING, message=message))
-        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if resources else None)
-    world = _parse_running_world(raw_world)
+    world = parse_running_world(raw_world, world_name)
     if isinstance(world, Blocked):
         for raw in resources:
             await report_module(context, raw, world)
-        is_in_grace = world.reason == reasons.INVALID_SPEC and bool(resources)
-        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if is_in_grace else None)
+        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if resources and is_in_grace(world) else None)
+    assert raw_world is not None
     if access is not None and access.world_uid != world.metadata.uid:
         access = None
     return await _Reconcile(context, raw_world, world=world, access=access).run(resources)
@@ -98,25 +90,6 @@ async def have_sources_changed(context: Context, namespace: str, *, sources: Map
 
 def _version_of(config_map: Object | None) -> str:
     return "" if config_map is None else str(config_map["metadata"]["resourceVersion"])
-
-
-def _parse_running_world(raw_world: Object) -> World | Blocked:
-    """Return the parsed World, or the reason why its modules must be left as they are."""
-    prefix = f"changes are not applied, because World {name_of(raw_world)}"
-    invalid = Blocked(reason=reasons.INVALID_SPEC, message=f"{prefix} is invalid; see its conditions")
-    try:
-        world = parse_manifest(raw_world)
-    except InvalidManifest:
-        return invalid
-    assert isinstance(world, World)
-    if suspension := find_suspension(world):
-        return suspension
-    ready = conditions_of(raw_world).get(reasons.READY, {})
-    if ready.get("reason") == reasons.INVALID_SPEC and ready.get("observedGeneration") == world.metadata.generation:
-        return invalid
-    if degraded_reason_of(raw_world.get("status") or {}) == reasons.RECONCILE_FAILED:
-        return Blocked(reason=reasons.WORLD_NOT_READY, message=f"{prefix} fails to reconcile; see its conditions")
-    return world
 
 
 class _Reconcile:
@@ -160,7 +133,7 @@ class _Reconcile:
         except Exception as error:
             is_internal = not isinstance(error, AgentWorldError)
             log.warning("%s: failed to reconcile a module: %s", self, describe_error(error), exc_info=is_internal)
-            failure = _describe_failure(error)
+            failure = describe_failure(error)
         if raw is not None:
             try:
                 await self._report(raw, failure)
@@ -299,15 +272,3 @@ def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:
     if isinstance(outcome, Deployment) and outcome.is_done:
         return None
     return FOLLOW_UP_SECONDS if outcome.reason in (reasons.BUILDING, reasons.DEPLOYING) else RETRY_SECONDS
-
-
-def _describe_failure(error: Exception) -> Blocked:
-    """Return the state of a module whose reconcile has raised."""
-    if isinstance(error, AlreadyExists):
-        message = f"{error}. The operator retries automatically. If this persists, check which tool created it"
-        return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
-    if isinstance(error, KubernetesError) and error.is_rejection:
-        message = f"{error}. Check the namespace's quota and admission policies. The operator retries automatically"
-        return Blocked(reason=reasons.OBJECTS_REFUSED, message=message)
-    message = f"{describe_error(error)}. The operator retries automatically"
-    return Blocked(reason=reasons.RECONCILE_FAILED, message=message)

@@ -7,28 +7,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import Condition
 from agentworld_control.modules.observed import ObservedModules
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import degraded_conditions, module_fields, ready_condition
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
 from agentworld_core.manifests.statuses import WorldModuleStatus
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.events import NORMAL, WARNING, EventRecord, condition_of
+from agentworld_operator.reconcile.events import WARNING, EventRecord, condition_of, proposal_events
 from agentworld_operator.reconcile.report import degraded_reason_of, write_status
 from agentworld_operator.resources.objects import Object
 from agentworld_operator.resources.status import fit_to_schema, without_empty
-from agentworld_operator.status.kstatus import Progress, status_with_progress
-
-_ANNOUNCED_REASONS = (reasons.ACTIVE, reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING)
-_WORK_REASONS = (
-    reasons.BUILDING,
-    reasons.DEPLOYING,
-    reasons.WORLD_NOT_READY,
-    reasons.APPROVAL_PENDING,
-    reasons.SIGNATURES_MISSING,
-)
-"""The reasons for which a module may be unready for any length of time. Every other one is a fault."""
+from agentworld_operator.status.kstatus import status_with_progress
+from agentworld_operator.status.proposals import progress_of
 
 
 async def report_module(
@@ -46,24 +36,12 @@ async def report_module(
     status = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
     ready = ready_condition(outcome, download=download)
     conditions = [ready, *degraded_conditions(status, previous, module_id=module_id, observed=observed)]
-    status |= status_with_progress(stored, conditions, _progress_of(outcome, ready), now_ms=context.now_ms())
+    is_stalled = isinstance(outcome, Blocked) and outcome.stalled
+    progress = progress_of(ready, is_stopped=ready.reason in SUSPENDED_REASONS, is_stalled=is_stalled)
+    status |= status_with_progress(stored, conditions, progress, now_ms=context.now_ms())
     status["summary"] = _summarize(status)
-    event = _event_for(status)
-    events = [event] if event is not None and event != _event_for(previous) else []
-    await write_status(
-        context, stored, fit_to_schema(WorldModuleStatus, status), [*events, *_failure_events(previous, status)]
-    )
-
-
-def _progress_of(outcome: Deployment | Blocked, ready: Condition) -> Progress:
-    if ready.reason in SUSPENDED_REASONS:
-        return Progress(idle_reason=ready.reason, is_stopped=True)
-    if ready.status == reasons.TRUE or ready.reason in _WORK_REASONS:
-        return Progress()
-    if isinstance(outcome, Blocked):
-        return Progress(faults=[ready], needs_edit=outcome.stalled)
-    # A failed dry run or a refusal can end with another change of the same commit, such as the removal of a module.
-    return Progress(faults=[ready], needs_edit=outcome.reason in (reasons.DRIFTED, reasons.PROPOSAL_REJECTED))
+    events = [*proposal_events(previous, status), *_failure_events(previous, status)]
+    await write_status(context, stored, fit_to_schema(WorldModuleStatus, status), events)
 
 
 def _failure_events(previous: Mapping[str, Any], status: Mapping[str, Any]) -> list[EventRecord]:
@@ -81,12 +59,3 @@ def _summarize(status: Mapping[str, Any]) -> dict[str, str]:
     if others:
         changes += f" (+{len(others)} more)"
     return without_empty({"sourceHash": status.get("sourceHash", "")[:12], "forClients": changes})
-
-
-def _event_for(status: Mapping[str, Any]) -> EventRecord | None:
-    """Return the Event that announces a status, or None for an intermediate step."""
-    ready = condition_of(status, reasons.READY)
-    is_stalled = condition_of(status, reasons.STALLED).get("status") == reasons.TRUE
-    if not is_stalled and ready.get("reason") not in _ANNOUNCED_REASONS:
-        return None
-    return EventRecord(str(ready.get("reason")), str(ready.get("message")), type=WARNING if is_stalled else NORMAL)

@@ -196,6 +196,21 @@ def _access_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iter
         yield EventRecord(reasons.ACCESS_UPDATED, "all nodes enforce the current certificate, tokens and peer settings")
 
 
+def proposal_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> list[EventRecord]:
+    """Return the Event for a new state of a WorldModule or an AgentKey. Intermediate steps have none."""
+    event = _announcement(status)
+    return [event] if event is not None and event != _announcement(before) else []
+
+
+def _announcement(status: Mapping[str, Any]) -> EventRecord | None:
+    ready = condition_of(status, reasons.READY)
+    is_stalled = condition_of(status, reasons.STALLED).get("status") == TRUE
+    is_waiting = ready.get("reason") in (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING)
+    if not (is_stalled or is_waiting or ready.get("status") == TRUE):
+        return None
+    return EventRecord(str(ready.get("reason")), str(ready.get("message")), type=WARNING if is_stalled else NORMAL)
+
+
 def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     """Return the condition of a type from a status, or an empty mapping if there is none."""
     return next((item for item in status.get("conditions") or [] if item.get("type") == kind), {})

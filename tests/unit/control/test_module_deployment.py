@@ -30,6 +30,7 @@ from agentworld_core.signing import add_signature
 from agentworld_core.world.modules import apply
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX
 from agentworld_node.cli.dev.origins import Origins
 from agentworld_node.cli.dev.session import DevSession
@@ -59,8 +60,8 @@ FIRST, SECOND = counter(1), counter(2)
 class World:
     """A world of one node, and the actions that people take in it by hand."""
 
-    def __init__(self, folder: Path, modules: Sequence[BuiltModule]):
-        parameters = dataclasses.replace(PARAMETERS, leaseless=True, snapshot_interval=1000)
+    def __init__(self, folder: Path, modules: Sequence[BuiltModule], *, rules: int = MAX_PROTOCOL_VERSION):
+        parameters = dataclasses.replace(PARAMETERS, rules=rules, leaseless=True, snapshot_interval=1000)
         genesis = [genesis_module(module.manifest, module.code) for module in modules]
         self.nodes = MemoryWorld(Material(folder, validators=("v0",), parameters=parameters, modules=genesis))
         self.nodes.sandbox_of = lambda _name: engine()

@@ -233,6 +233,9 @@ class FakeNodes:
         self._at(address)
         return self.chain[epoch - 1]
 
+    async def value(self, _address: str, _key: str) -> None:
+        """Answer like a world whose state is empty."""
+
     async def evidence(self, address: str) -> Evidence:
         self._at(address)
         return Evidence(world_id=self.world, items=tuple(sorted(self.proofs, key=evidence_id)))

@@ -235,7 +235,7 @@ async def test_probes_and_metrics_reflect_the_controller_state(
 
 def test_kopf_is_used_only_for_watching() -> None:
     registry = watch_registry(controller(Harness()).on_event)
-    assert len(list(registry._watching.get_all_handlers())) == 11
+    assert len(list(registry._watching.get_all_handlers())) == 12
     assert not list(registry._changing.get_all_handlers())
     assert not list(registry._spawning.get_all_handlers())
     settings = watch_settings()

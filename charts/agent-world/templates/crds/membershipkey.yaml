@@ -258,7 +258,8 @@ spec:
                   required: [keyId]
                   properties:
                     keyId:
-                      description: Id of the key to revoke, as listed in status.keys.
+                      description: Id of the key to revoke, as listed in status.keys. For the key of an agent, create an AgentKey
+                        instead.
                       type: string
                       maxLength: 32
                       x-kubernetes-validations:

@@ -35,7 +35,11 @@ def apply(
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the world matches the manifests.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
     prune: Annotated[
-        bool, typer.Option("--prune", help="Delete the WorldModules that are not in the manifests. Their data is kept.")
+        bool,
+        typer.Option(
+            "--prune",
+            help="Delete the WorldModules and AgentKeys that are not in the manifests. Data and bans are kept.",
+        ),
     ] = False,
     output: OutputOption = Output.table,
 ) -> Answer:
@@ -44,7 +48,8 @@ def apply(
     Each object is reported as created, configured or unchanged. Without -f, the manifests are read from world.yaml in
     the current directory. If any change is not allowed, the command prints the reason and applies nothing.
 
-    A WorldModule is built and deployed in the background. With --wait, the command reports a build error.
+    A WorldModule is built and deployed in the background. With --wait, the command reports a build error, and waits
+    until each AgentKey is in effect or needs signatures.
 
     Examples:
         agentworld apply --dry-run
@@ -66,7 +71,7 @@ def apply(
         notices = store_secrets(choice)
         if wait:
             state = await until_settled(client)
-            notices += state.describe_modules("Waiting")
+            notices += [*state.describe_resources("Waiting"), *state.describe_unregistered()]
             if is_shared_openly and state.may_have_secrets:
                 notices.append(f"the rules now have secrets, {RENEW_LINKS}")
         elif is_shared_openly and (await client.world()).modules:

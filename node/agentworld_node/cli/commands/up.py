@@ -111,13 +111,13 @@ async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[byt
     )
     manifests = choice.reading.manifests if choice.files else ()
     client = ControlClient(running_supervisor(choice.folder))
-    if state.modules:
+    if state.modules or state.agent_keys:
         state = await until_deployed(client)
     applied = await client.apply(manifests, dry_run=True)
     return state, [
         *choice.reading.notices,
         *applied.notices,
-        *state.describe_modules("Waiting"),
+        *state.describe_resources("Waiting"),
         *state.access_problems,
     ]
 
@@ -174,7 +174,7 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         nonlocal is_announced
         view.show(state)
         # The choice of the link to play depends on the rules, so we also wait for their deployment.
-        if is_announced or state.phase == "Stopping" or not state.is_up or state.describe_modules("Progressing"):
+        if is_announced or state.phase == "Stopping" or not state.is_up or state.describe_resources("Progressing"):
             return
         is_announced = True
         # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import os
 import re
@@ -481,13 +482,13 @@ def logs(
 
 
 def _read_members(kubectl: Kubectl) -> list[dict[str, Any]]:
-    """Return the Validators, MembershipKeys and WorldModules of the namespace."""
-    kinds = "validators.agentworld.dev,membershipkeys.agentworld.dev"
-    try:
-        return list(kubectl.read(f"{kinds},worldmodules.agentworld.dev")["items"])
-    except (NotAvailable, Unauthorized):
-        # The CRDs or the user's role may be older than WorldModule. Any other cause fails this request too.
-        return list(kubectl.read(kinds)["items"])
+    """Return the Validators, MembershipKeys, WorldModules and AgentKeys of the namespace."""
+    kinds = [f"{plural}.agentworld.dev" for plural in ("validators", "membershipkeys", "worldmodules", "agentkeys")]
+    # The CRDs or the user's role may be older than the last two kinds. Any other cause fails the last request too.
+    for count in (4, 3):
+        with contextlib.suppress(NotAvailable, Unauthorized):
+            return list(kubectl.read(",".join(kinds[:count]))["items"])
+    return list(kubectl.read(",".join(kinds[:2]))["items"])
 
 
 def _node_selector(world: str) -> str:

@@ -14,14 +14,18 @@ from agentworld_control.conditions import TRUE
 from agentworld_control.health import is_expected
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_node.supervisor.status import (
+    AgentKeyState,
     MembershipKeyState,
     MemberState,
     ModuleState,
     NodeState,
     RevocationState,
     WorldState,
+    build_agent_key_state,
     build_module_state,
 )
+
+_UNPROCESSED = "the operator has not processed the latest change yet"
 
 
 def build_world_state(
@@ -80,6 +84,7 @@ def build_world_state(
         ),
         keys=tuple(_key_state(item) for item in members if item["kind"] == "MembershipKey"),
         modules=tuple(_module_state(item) for item in members if item["kind"] == "WorldModule"),
+        agent_keys=tuple(_agent_key_state(item) for item in members if item["kind"] == "AgentKey"),
         undeclared_modules=tuple(status.get("undeclaredModules") or ()),
         revocations=tuple(
             RevocationState(
@@ -166,9 +171,16 @@ def _module_state(module: Mapping[str, Any]) -> ModuleState:
     name, status = str(module["metadata"]["name"]), module.get("status") or {}
     module_id = choose_module_id(module)
     if status.get("observedGeneration") != module["metadata"]["generation"]:
-        message = "the operator has not processed the latest change yet"
-        return ModuleState(name=name, module_id=module_id, reason=reasons.DEPLOYING, message=message)
+        return ModuleState(name=name, module_id=module_id, reason=reasons.DEPLOYING, message=_UNPROCESSED)
     return build_module_state(name, module_id, status=status)
+
+
+def _agent_key_state(key: Mapping[str, Any]) -> AgentKeyState:
+    """Build the state of an AgentKey. A status that describes an earlier spec is not shown."""
+    name, agent_id, status = str(key["metadata"]["name"]), key["spec"]["agentId"], key.get("status") or {}
+    if status.get("observedGeneration") != key["metadata"]["generation"]:
+        return AgentKeyState(name=name, agent_id=agent_id, reason=reasons.DEPLOYING, message=_UNPROCESSED)
+    return build_agent_key_state(name, agent_id, status=status)
 
 
 def conditions_of(resource: Mapping[str, Any]) -> list[dict[str, Any]]:

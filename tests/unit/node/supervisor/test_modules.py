@@ -12,7 +12,7 @@ import pytest
 from agentworld_client.status import ActiveModule, FailingRule, NodeStatus
 from agentworld_control.modules.build import BuildFailed, NoBuildOutput
 from agentworld_node.cli.world_view import print_world
-from agentworld_node.supervisor import module_build, module_deployer, reconciler, restore, source_dirs
+from agentworld_node.supervisor import ledger_step, module_build, reconciler, restore, source_dirs
 from agentworld_node.supervisor.manifests import ManifestSet, RefusedManifests, parse_documents
 from agentworld_node.supervisor.module_store import ModuleStore
 from agentworld_node.supervisor.status import ModuleState, NodeState, WorldState
@@ -124,7 +124,7 @@ async def test_a_build_error_is_shown_until_the_source_changes(
     state = supervisor._modules.with_modules(dataclasses.replace(supervisor.state, settled=True))
     assert build.call_count == builds
     assert not state.settled
-    assert str(error) in state.describe_modules("Stalled")[0]
+    assert str(error) in state.describe_resources("Stalled")[0]
     assert WorldState.from_dict(dataclasses.asdict(state)).modules == state.modules
 
     supervisor.state = state
@@ -137,7 +137,7 @@ def test_a_module_is_active_once_the_gateways_have_its_block(tmp_path: Path, hei
     gateway = NodeState(name="gateway", node_id="gateway", kind="gateway", phase="Serving", height=height)
     state = dataclasses.replace(Supervisor(tmp_path).state, nodes=(gateway,))
     active = ModuleState(name="town", module_id="town", phase="Active", since_height=5)
-    assert module_deployer._as_served(active, state).phase == phase
+    assert ledger_step.as_served(active, state).phase == phase
 
 
 async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Path) -> None:

@@ -1,0 +1,141 @@
+"""Reconcile of all AgentKeys of one World. It is level-triggered, and may be killed at any write."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from agentworld_control import conditions as reasons
+from agentworld_control.agent_keys.assign import KeyAssigner
+from agentworld_control.agent_keys.plan import KeyChange, Plan
+from agentworld_control.agent_keys.requests import Request, build_request, find_duplicates
+from agentworld_control.agent_keys.status import describe_unregistered, is_stopped, key_fields, ready_condition
+from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
+from agentworld_control.proposals.step import run_step, waiting_for_quorum
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.resources import AgentKey, World, parse_manifest
+from agentworld_core.manifests.statuses import AgentKeyStatus
+from agentworld_operator.errors import KubernetesError, NotLeading, describe_error
+from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.events import WARNING, EventRecord, proposal_events
+from agentworld_operator.reconcile.governed import (
+    FOLLOW_UP_SECONDS,
+    RETRY_SECONDS,
+    describe_failure,
+    list_resources,
+    parse_running_world,
+)
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
+from agentworld_operator.reconcile.report import write_status
+from agentworld_operator.resources.objects import Object, name_of
+from agentworld_operator.resources.status import fit_to_schema
+from agentworld_operator.status.kstatus import status_with_progress
+from agentworld_operator.status.proposals import progress_of
+
+log = logging.getLogger(__name__)
+
+# Only an edit of the AgentKey or of its World can end these states, apart from a proposal made by hand.
+_SETTLED_REASONS = (
+    reasons.KEY_ASSIGNED,
+    reasons.AGENT_BANNED,
+    reasons.DRIFTED,
+    reasons.PROPOSAL_REJECTED,
+    *SUSPENDED_REASONS,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class KeysOutcome:
+    """The result of a reconcile for the controller: whether work is left, and when to continue with it."""
+
+    is_settled: bool = True
+    requeue_seconds: float | None = None
+
+
+async def reconcile_agent_keys(
+    context: Context, namespace: str, *, world_name: str, access: LedgerAccess | None, assigner: KeyAssigner
+) -> KeysOutcome:
+    """Bring the AgentKeys of one World into effect as far as is possible now, and write their statuses.
+
+    A World without AgentKeys is visited too, because the proposal of a deleted one may still be open.
+    """
+    listed = await list_resources(context.kube, "AgentKey", namespace=namespace, world_name=world_name)
+    if listed is None:
+        return KeysOutcome()
+    listed.sort(key=lambda raw: (raw["metadata"]["creationTimestamp"], name_of(raw)))
+    requests, blocked = _parse_requests(listed)
+    world = parse_running_world(await context.kube.get("World", namespace, world_name), world_name)
+    if isinstance(world, Blocked):
+        result: Plan | Blocked = world
+    else:
+        unblocked = [request for name, request in requests.items() if name not in blocked]
+        result = await _assign(context, unblocked, world=world, access=access, assigner=assigner)
+
+    delays = [FOLLOW_UP_SECONDS] if isinstance(result, Plan) and result.actions else []
+    for raw in listed:
+        name = name_of(raw)
+        outcome = blocked.get(name) or (
+            result if isinstance(result, Blocked) else result.changes[requests[name].agent_id]
+        )
+        try:
+            await _report(context, raw, outcome, requests.get(name))
+        except KubernetesError as error:
+            log.warning("failed to write the status of AgentKey %s/%s: %s", namespace, name, error)
+            delays.append(RETRY_SECONDS)
+        if outcome.reason not in _SETTLED_REASONS:
+            delays.append(RETRY_SECONDS)
+    is_unchecked = isinstance(result, Blocked) and result.reason not in (*SUSPENDED_REASONS, reasons.WORLD_MISSING)
+    return KeysOutcome(is_settled=not delays and not is_unchecked, requeue_seconds=min(delays, default=None))
+
+
+def _parse_requests(listed: Sequence[Object]) -> tuple[dict[str, Request], dict[str, Blocked]]:
+    """Return the request of each valid AgentKey, and the state of each invalid or duplicate one, by name."""
+    resources, requests, blocked = [], {}, {}
+    for raw in listed:
+        try:
+            resource = parse_manifest(raw)
+        except InvalidManifest as error:
+            blocked[name_of(raw)] = Blocked(reasons.INVALID_SPEC, str(error), stalled=True)
+        else:
+            assert isinstance(resource, AgentKey)
+            resources.append(resource)
+            requests[resource.name] = build_request(resource, raw.get("status") or {})
+    return requests, blocked | find_duplicates(resources)
+
+
+async def _assign(
+    context: Context, requests: Sequence[Request], *, world: World, access: LedgerAccess | None, assigner: KeyAssigner
+) -> Plan | Blocked:
+    """Run the step on the ledger. A failure becomes the state of the requests."""
+    if access is None or access.world_uid != world.metadata.uid:
+        return waiting_for_quorum(world)
+    try:
+        client = await connect_to_ledger(context, access)
+        if client is None:
+            return waiting_for_quorum(world)
+        return await run_step(assigner.assign(client, requests, signers=access.signers, world=world), world)
+    except NotLeading:
+        raise
+    except Exception as error:
+        subject, is_internal = f"world {world.metadata.namespace}/{world.name}", not isinstance(error, AgentWorldError)
+        log.warning("%s: failed to reconcile the AgentKeys: %s", subject, describe_error(error), exc_info=is_internal)
+        return describe_failure(error)
+
+
+async def _report(context: Context, stored: Object, outcome: KeyChange | Blocked, request: Request | None) -> None:
+    """Write the status of an AgentKey if it has changed. An invalid one has no ``request``."""
+    previous = stored.get("status") or {}
+    ready = ready_condition(outcome)
+    status = {} if request is None else key_fields(outcome, request, previous)
+    progress = progress_of(
+        ready,
+        is_stopped=request is not None and is_stopped(outcome, request),
+        is_stalled=isinstance(outcome, Blocked) and outcome.stalled,
+    )
+    status |= status_with_progress(stored, [ready], progress, now_ms=context.now_ms())
+    events = proposal_events(previous, status)
+    if request is not None and status.get("registered") is False and "registered" not in previous:
+        events.append(EventRecord(reasons.AGENT_NOT_REGISTERED, describe_unregistered(request.agent_id), type=WARNING))
+    await write_status(context, stored, fit_to_schema(AgentKeyStatus, status), events)

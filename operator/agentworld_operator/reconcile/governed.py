@@ -1,0 +1,72 @@
+"""The parts that the reconciles of WorldModules and AgentKeys have in common. Both act through proposals."""
+
+from __future__ import annotations
+
+from agentworld_control import conditions as reasons
+from agentworld_control.proposals.status import Blocked
+from agentworld_control.proposals.step import find_suspension
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_operator.errors import AlreadyExists, KubernetesError, describe_error
+from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.reconcile.read import resources_of
+from agentworld_operator.reconcile.report import degraded_reason_of
+from agentworld_operator.resources.objects import Object, is_deleting
+from agentworld_operator.resources.status import conditions_of
+
+FOLLOW_UP_SECONDS = 1.0
+RETRY_SECONDS = 10.0
+
+
+async def list_resources(kube: KubernetesApi, kind: str, *, namespace: str, world_name: str) -> list[Object] | None:
+    """Return a World's resources of one kind, without those that are being deleted.
+
+    Return None if the CRD or the permission is missing, which the controller logs. This must not count as a deletion.
+    """
+    try:
+        listed = resources_of(world_name, await kube.find(kind, namespace))
+    except KubernetesError as error:
+        if error.status not in (403, 404):
+            raise
+        return None
+    return [raw for raw in listed if not is_deleting(raw)]
+
+
+def parse_running_world(raw_world: Object | None, name: str) -> World | Blocked:
+    """Return the parsed World, or the reason why its ledger must be left as it is."""
+    if raw_world is None or is_deleting(raw_world):
+        return Blocked(
+            reason=reasons.WORLD_MISSING, message=f"World {name} does not exist in this namespace. Create it"
+        )
+    prefix = f"changes are not applied, because World {name}"
+    invalid = Blocked(reason=reasons.INVALID_SPEC, message=f"{prefix} is invalid; see its conditions")
+    try:
+        world = parse_manifest(raw_world)
+    except InvalidManifest:
+        return invalid
+    assert isinstance(world, World)
+    if suspension := find_suspension(world):
+        return suspension
+    ready = conditions_of(raw_world).get(reasons.READY, {})
+    if ready.get("reason") == reasons.INVALID_SPEC and ready.get("observedGeneration") == world.metadata.generation:
+        return invalid
+    if degraded_reason_of(raw_world.get("status") or {}) == reasons.RECONCILE_FAILED:
+        return Blocked(reason=reasons.WORLD_NOT_READY, message=f"{prefix} fails to reconcile; see its conditions")
+    return world
+
+
+def is_in_grace(blocked: Blocked) -> bool:
+    """Return whether a result of ``parse_running_world`` is a fault that becomes Stalled if it lasts."""
+    return blocked.reason in (reasons.WORLD_MISSING, reasons.INVALID_SPEC)
+
+
+def describe_failure(error: Exception) -> Blocked:
+    """Return the state of a resource whose reconcile has raised."""
+    if isinstance(error, AlreadyExists):
+        message = f"{error}. The operator retries automatically. If this persists, check which tool created it"
+        return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
+    if isinstance(error, KubernetesError) and error.is_rejection:
+        message = f"{error}. Check the namespace's quota and admission policies. The operator retries automatically"
+        return Blocked(reason=reasons.OBJECTS_REFUSED, message=message)
+    message = f"{describe_error(error)}. The operator retries automatically"
+    return Blocked(reason=reasons.RECONCILE_FAILED, message=message)

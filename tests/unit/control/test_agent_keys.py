@@ -1,0 +1,257 @@
+"""AgentKeys are brought into effect through the governance of a real node."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client import keys
+from agentworld_client.governance import commit, read_record
+from agentworld_control.agent_keys import plan
+from agentworld_control.agent_keys.assign import KeyAssigner
+from agentworld_control.agent_keys.requests import build_request
+from agentworld_control.agent_keys.status import local_status
+from agentworld_control.proposals.status import Blocked
+from agentworld_core.manifests.resources import parse_manifest
+from agentworld_core.world.agent_keys import AGENT_REKEY, KeyRecord, rekey_payload
+from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
+from agentworld_core.world.state import AgentRecord
+from tests.unit.control.test_module_deployment import FIRST, PATCH, ControlPlane, World, world
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.node.cli.test_cli import invoke
+from tests.unit.node.material import agent, signer
+
+__all__ = ["world"]
+pytestmark = pytest.mark.slow
+
+BAN = None
+NEW, OTHER = signer("new").public_key, signer("other").public_key
+
+
+class Party:
+    """A control plane with its governance keys, its AgentKeys and their statuses."""
+
+    def __init__(self, world: World, names: Sequence[str] = ("gov",), **wanted: bytes | None):
+        self.world, self.names, self.wanted = world, names, wanted
+        self.annotations: dict[str, str] = {}
+        self.world_spec: dict[str, Any] = {}
+        self.statuses: dict[str, dict[str, Any]] = {}
+        self._assigner = KeyAssigner()
+
+    async def step(self) -> dict[str, str]:
+        """Run one pass, and return the reason of each AgentKey."""
+        requests = []
+        for name, key in self.wanted.items():
+            change = {"banned": True} if key is None else {"publicKey": key.hex()}
+            document = manifest("AgentKey", name, {"world": "aurora", "agentId": name, **change})
+            document["metadata"]["annotations"] = self.annotations
+            requests.append(build_request(parse_manifest(document), self.statuses.get(name, {})))
+        resource = parse_manifest(manifest("World", "aurora", self.world_spec))
+        signers = [*map(signer, self.names)]
+        result = await self._assigner.assign(self.world.client, requests, signers=signers, world=resource)
+        for request in requests:
+            outcome = result if isinstance(result, Blocked) else result.changes[request.agent_id]
+            previous = self.statuses.get(request.agent_id, {})
+            self.statuses[request.agent_id] = local_status(outcome, request, previous=previous, now_ms=0)
+        return {name: self.statuses[name]["conditions"][0]["reason"] for name in self.wanted}
+
+    async def reaches(self, **expected: str) -> None:
+        """Check that one pass reaches a state, and that another pass writes nothing."""
+        assert await self.step() == expected, self.statuses
+        before = self.world.node.height, dict(self.statuses)
+        await self.step()
+        assert (self.world.node.height, self.statuses) == before
+
+    def message(self, name: str = "ada") -> str:
+        return self.statuses[name]["conditions"][0]["message"]
+
+    def true_conditions(self, name: str = "ada") -> list[str]:
+        return [row["type"] for row in self.statuses[name]["conditions"] if row["status"] == "True"]
+
+
+async def test_a_key_is_assigned_then_banned_and_assigned_again(world: World) -> None:
+    await world.person("ada")
+    party = Party(world)
+    for proposal, (key, reason) in enumerate([(NEW, "KeyAssigned"), (BAN, "AgentBanned"), (NEW, "KeyAssigned")], 1):
+        party.wanted = {"ada": key}
+        await party.reaches(ada=reason)
+        status = party.statuses["ada"]
+        assert (status["sinceHeight"], status["proposal"], status["registered"]) == (world.node.height, proposal, True)
+        assert party.message().endswith(f"at height {world.node.height}")
+        assert party.true_conditions() == ["Ready"]
+        assert await read_record(world.client, KeyRecord, "ada") == KeyRecord(key or b"")
+    party.wanted = {}
+    await party.reaches()
+    assert await world.proposals() == ["applied"] * 3
+
+
+async def test_the_agent_may_replace_an_assigned_key_even_if_the_status_is_lost(world: World) -> None:
+    await world.person("ada")
+    await Party(world, ada=NEW).reaches(ada="KeyAssigned")
+    height, ada = world.node.height, agent("new")
+    ada.actor_id = "ada"
+    payload = rekey_payload(ada.world_id, "ada", old_public_key=NEW, new_signer=signer("other"))
+    assert (await commit(world.client, ada.act(AGENT_REKEY, payload)))["ok"]
+    party = Party(world, ada=NEW)
+    await party.reaches(ada="KeyAssigned")
+    assert party.message() == f"the key was assigned to ada at height {height}, and the agent has replaced it since"
+    assert (await read_record(world.client, AgentRecord, "ada")).public_key == OTHER
+
+
+@pytest.mark.parametrize(("key", "reason"), [(BAN, "AgentBanned"), (NEW, "KeyAssigned")], ids=["ban", "key"])
+async def test_an_id_that_never_registered_is_pointed_out(world: World, key: bytes | None, reason: str) -> None:
+    party = Party(world, adda=key)
+    await party.reaches(adda=reason)
+    assert party.statuses["adda"]["registered"] is False
+    assert "check spec.agentId" in party.message("adda")
+
+
+async def test_a_later_proposal_is_kept_until_the_annotation_changes(world: World) -> None:
+    party = Party(world, ada=NEW)
+    party.annotations = {"agentworld.dev/reapply": "1"}
+    await party.reaches(ada="KeyAssigned")
+    await world.enact({"agent_keys": {"ada": None}})
+    party.annotations = {}
+    await party.reaches(ada="Drifted")
+    assert "a later proposal has banned ada" in party.message()
+    assert party.true_conditions() == ["Stalled"]
+    party.annotations = {"agentworld.dev/reapply": "2"}
+    await party.reaches(ada="KeyAssigned")
+
+
+@pytest.mark.parametrize("earlier", [PATCH, {"agent_keys": {"ada": OTHER}}], ids=["no key", "earlier key"])
+async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, tmp_path: Path, earlier: Any) -> None:
+    (tmp_path / "restored").mkdir()
+    restored = World(tmp_path / "restored", ())
+    await restored.start()
+    try:
+        for each in (world, restored):
+            await each.enact(earlier)
+        party = Party(world, ada=BAN)
+        await party.reaches(ada="AgentBanned")
+        party.world = restored
+        await party.reaches(ada="AgentBanned")
+    finally:
+        await restored.stop()
+
+
+async def test_a_hundred_changes_share_two_proposals_beside_a_deployment(world: World) -> None:
+    party = Party(world, **{f"a{number}": NEW if number < 99 else BAN for number in range(100)})
+    reasons, deployment = await asyncio.gather(party.step(), ControlPlane(world).step(FIRST))
+    assert (set(reasons.values()), deployment.reason) == ({"KeyAssigned", "AgentBanned"}, "Active")
+    assert (await world.proposals()).count("applied") == 3
+    assert party.statuses["a99"]["sinceHeight"] < party.statuses["a98"]["sinceHeight"], "a ban comes first"
+
+
+async def test_a_refused_key_does_not_hold_up_the_other_changes(world: World) -> None:
+    party = Party(world, ada=signer("gov").public_key, bob=BAN)
+    await party.reaches(ada="DryRunFailed", bob="AgentBanned")
+    assert "is a governance key" in party.message()
+    party.wanted["ada"] = NEW
+    await party.reaches(ada="KeyAssigned", bob="AgentBanned")
+    assert set(await world.proposals()) == {"applied", "rejected"}
+
+
+async def run_commands(world: World, message: str, key: Path) -> None:
+    for command in message.partition("gateway: ")[2].split(" && "):
+        program, *words = shlex.split(command.replace("KEY.pem", str(key)))
+        if program == "echo":
+            text, _, name = words
+            (key.parent / name).write_text(text)
+            continue
+        words = [str(key.parent / word) if word.endswith(".json") else word for word in words]
+        result = await asyncio.to_thread(invoke, *words, "--gateway", world.node.url)
+        assert result.exit_code == 0, result.output
+
+
+@pytest.mark.parametrize(("key", "reason"), [(BAN, "AgentBanned"), (NEW, "KeyAssigned")], ids=["ban", "key"])
+async def test_the_commands_in_the_status_work_with_an_offline_key(
+    world: World, tmp_path: Path, key: bytes | None, reason: str
+) -> None:
+    keys.save(signer("gov"), tmp_path / "gov.pem")
+    party = Party(world, (), ada=key)
+    for _ in ("create", "approve"):
+        await party.reaches(ada="SignaturesMissing")
+        await run_commands(world, party.message(), tmp_path / "gov.pem")
+    await party.reaches(ada=reason)
+    assert party.statuses["ada"]["sinceHeight"] == world.node.height
+
+
+async def test_the_missing_signer_can_approve_or_reject(world: World, tmp_path: Path) -> None:
+    await world.set_governance("gov", "two", threshold=2)
+    keys.save(signer("two"), tmp_path / "two.pem")
+    party = Party(world, ada=BAN)
+    await party.reaches(ada="SignaturesMissing")
+    assert party.statuses["ada"]["missingSignatures"] == [signer("two").key_id]
+    assert party.true_conditions() == ["Reconciling"]
+    await (await world.person("two")).reject(1, "ask her first")
+    await party.reaches(ada="ProposalRejected")
+    assert "ask her first" in party.message()
+    party.annotations = {"agentworld.dev/reapply": "1"}
+    await party.reaches(ada="SignaturesMissing")
+    await run_commands(world, party.message(), tmp_path / "two.pem")
+    await party.reaches(ada="AgentBanned")
+
+
+async def test_parties_apply_only_the_changes_that_all_of_them_want(world: World) -> None:
+    await world.set_governance("gov", "two", threshold=2)
+    first, second = Party(world, ada=BAN, bob=NEW, cy=BAN), Party(world, ("two",), ada=BAN, bob=OTHER)
+    for party in (first, second, first, second, first):
+        await party.step()
+    await first.reaches(ada="AgentBanned", bob="SignaturesMissing", cy="SignaturesMissing")
+    await second.reaches(ada="AgentBanned", bob="SignaturesMissing")
+    assert await read_record(world.client, KeyRecord, "bob") is None
+
+
+async def test_deleting_a_resource_withdraws_its_proposal_and_its_approval(world: World) -> None:
+    await world.set_governance("gov", "two", "three", threshold=3)
+    for party in (Party(world, ada=BAN), Party(world, ("two",), ada=BAN)):
+        await party.reaches(ada="SignaturesMissing")
+    await Party(world, ("three",)).reaches()
+    assert await world.proposals() == ["shadowed"]
+    await Party(world, ("two",)).reaches()
+    await Party(world, ada=BAN).reaches(ada="SignaturesMissing")
+    await Party(world).reaches()
+    assert await world.proposals() == ["rejected", "rejected"]
+
+
+async def test_waiting_changes_leave_room_for_other_proposals(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plan, "MAX_OWN_PROPOSALS", 2)
+    await world.set_governance("gov", "two", threshold=2)
+    party = Party(world)
+    for name in ("ada", "bob", "cy", "dan"):
+        party.wanted[name] = BAN
+        await party.reaches(**dict.fromkeys(party.wanted, "SignaturesMissing"))
+    assert (await world.proposals()).count("shadowed") == 2
+    assert [status["proposal"] for status in party.statuses.values()] == [1, 4, 4, 4]
+
+
+async def test_too_many_open_proposals_are_reported(world: World) -> None:
+    person = await world.person()
+    for _ in range(MAX_OPEN_PROPOSALS):
+        await person.propose(PATCH)
+    party = Party(world, ada=BAN)
+    await party.reaches(ada="DeploymentRefused")
+    assert "`agentworld proposal reject`" in party.message()
+    await person.reject(1, "old")
+    await party.reaches(ada="AgentBanned")
+
+
+async def test_an_old_protocol_version_names_the_upgrade(tmp_path: Path) -> None:
+    old = World(tmp_path, (), rules=4)
+    await old.start()
+    try:
+        party = Party(old, ada=BAN)
+        await party.reaches(ada="ProtocolTooOld")
+        assert "spec.governance.rules of the World to 5" in party.message()
+        assert party.true_conditions() == ["Stalled"]
+        party.world_spec = {"governance": {"rules": 5}}
+        await party.reaches(ada="WorldNotReady")
+        assert party.true_conditions() == ["Reconciling"]
+    finally:
+        await old.stop()
