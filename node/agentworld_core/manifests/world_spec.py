@@ -102,7 +102,7 @@ class MempoolSpec:
     max_actions: Annotated[int, integer(1, 1_000_000)] = 10_000
     #: Maximum number of pending actions from one actor on a node. Must not exceed maxActions.
     max_per_actor: Annotated[int, integer(1, 4096)] = 256
-    #: Maximum number of pending actions from one token, anonymous address or peer. Defaults to half of maxActions, and
+    #: Maximum number of pending actions from one client or peer. Defaults to half of maxActions, and
     #: 0 disables the limit. The last 1/16 is reserved for senders with few pending actions.
     max_per_source: Annotated[int | None, integer(0, 1_000_000)] = None
     #: Time after which a node discards an action that is still pending. 0s disables the expiry.
@@ -465,8 +465,9 @@ class GatewaySpec(FollowerSpec):
     #: Number of pods to run. If omitted, one pod is started, and a HorizontalPodAutoscaler may scale the Deployment
     #: <world>-gateway.
     replicas: Annotated[int, integer(0, MAX_FOLLOWERS), NoServerDefault()] = 1
-    #: Limit on the rate at which one token, or one address without a token, may submit actions to one node. Each
-    #: action in a request counts, but reads and actions signed by governance keys do not. The default is no limit.
+    #: Limit on the rate at which one client may submit actions to one node. A client is an agent with a player token,
+    #: another token, or an address without a token. Each action in a request counts, and for the role Player once for
+    #: each started KiB. The default is 10 per second with a burst of 256 for agents, and no limit for other clients.
     rate_limit: RateLimitSpec | None = None
     #: Number of actions per second that a node accepts from one agent, across all addresses. It is also the burst size.
     #: Only actions with a valid signature of the agent count. If omitted, there is no limit.

@@ -206,7 +206,7 @@ class NodeConfig:
     - ``max_blob_bytes``, ``mempool_max_per_source`` and ``mempool_expiry_ms``: 0 means no limit. If the file omits
       ``mempool_max_per_source``, it is half of ``mempool_max_actions``.
     - ``verification_workers``: 0 means one thread per core, up to eight.
-    - ``rate_limit_per_second``: the number of actions per client address, where 0 means no limit.
+    - ``rate_limit_per_second``: the number of actions per client. With 0, only player tokens have a limit.
     - ``rate_limit_burst``: 0 means the same as ``rate_limit_per_second``.
     """
 
