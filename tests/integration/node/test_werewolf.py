@@ -1,4 +1,4 @@
-"""Werewolf on a node process: a villager with a Player token tries every route, and learns no secret."""
+"""Werewolf on real processes: a player can neither learn a secret nor hold up the others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player_requests import sign_request
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
+from agentworld_node.supervisor.access_store import read_ticket_key
+from tests.disruptive_player import EXPECTED_REFUSALS, disrupting
 from tests.integration.node.protected_node import TOKENS, ProtectedNode
+from tests.integration.worlds import LocalWorld, resource, world
 from tests.unit.node.material import WORLD, Material, now_ms, signer
 from tests.waiting import until
 
@@ -104,3 +107,73 @@ async def test_a_villager_learns_nothing_from_any_route(node):
     assert joins[villager].action_id in own_hashes
     assert {*re.findall("[0-9a-f]{64}", repr(data))} <= own_hashes
     assert not any(receipt.action_id in repr(data) for name, receipt in joins.items() if name != villager)
+
+
+def manifests(*more):
+    # Blocks are small and slow, so that the flood stays a backlog and a busy machine does not count as lost blocks.
+    settings = {
+        "gateway": {"access": {"players": {}}},
+        "network": {"peers": "Members"},
+        "consensus": {"blockInterval": "500ms", "maxActions": 8},
+        "genesis": {"maxStateBytes": 256 * 1024},
+    }
+    source = {"configMapRef": {"name": "rules"}, "entry": RULES.name}
+    rules = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "rules"},
+        "data": {RULES.name: RULES.read_text()},
+    }
+    return [world(1, **settings), resource("WorldModule", "werewolf", world="aurora", source=source), rules, *more]
+
+
+async def count_blocks_waited(player, kind, /, **payload):
+    """Act, and return the number of blocks from before the request to the one that has the action."""
+    height = (await player.client.player_world())["height"]
+    return (await player.act(kind, **payload)).height - height
+
+
+async def play_phase(players):
+    """Let all living players choose a werewolf by day and another player at night. Return their waits in blocks."""
+    views = {name: (await player.view())["views"]["werewolf"] for name, player in players.items()}
+    game = views[VILLAGE[0]]
+    is_day = game["phase"] == "day"
+    targets = [name for name in game["living"] if (views[name]["my_role"] == "werewolf") == is_day]
+    return await asyncio.gather(
+        *(count_blocks_waited(players[name], "werewolf.choose", player=targets[0]) for name in game["living"])
+    )
+
+
+async def test_seven_players_with_tickets_finish_a_game_although_an_eighth_disrupts_it_until_its_ban(tmp_path):
+    async with LocalWorld(tmp_path, *manifests()) as local, AsyncExitStack() as stack:
+        state = await local.up()
+        ticket_key = read_ticket_key(local.data)
+        tickets = {name: ticket_key.issue("aurora", name, now_ms=now_ms()) for name in (*VILLAGE, "mallory")}
+        players = {
+            name: await stack.enter_async_context(
+                connect(state.gateway, agent=name, key=signer(name), token=tickets[name])
+            )
+            for name in VILLAGE
+        }
+        await asyncio.gather(*(player.register() for player in players.values()))
+        undisturbed = await asyncio.gather(
+            *(count_blocks_waited(me, "agent.move", to=[1, 1]) for me in players.values())
+        )
+
+        async with disrupting(state.gateway, tickets["mallory"], victim="ada") as mallory:
+            for player in players.values():
+                player.client.patience = 0  # no request of theirs may be refused, even once
+            waits = await asyncio.gather(*(count_blocks_waited(me, "werewolf.join") for me in players.values()))
+            for _ in range(3):
+                waits += await play_phase(players)
+            assert mallory.refusals == EXPECTED_REFUSALS
+            assert {"pooled", "agent_quota", "rate_limited"} <= mallory.flood_outcomes
+            assert max(waits) <= max(undisturbed) + 3
+
+            await local.apply(
+                *manifests(resource("AgentKey", "mallory", world="aurora", agentId="mallory", banned=True))
+            )
+            await until(lambda: mallory.is_banned, "the gateway refuses the banned player")
+
+        await play_phase(players)
+        assert (await players["ada"].view())["views"]["werewolf"]["winner"] == "village"
