@@ -61,11 +61,11 @@ class Party:
         return {name: self.statuses[name]["conditions"][0]["reason"] for name in self.wanted}
 
     async def reaches(self, **expected: str) -> None:
-        """Check that one pass reaches a state, and that another pass writes nothing."""
+        """Check that one pass reaches a state, and that another pass signs nothing."""
         assert await self.step() == expected, self.statuses
-        before = self.world.node.height, dict(self.statuses)
+        before = await self.world.client.state_entries("nonce/"), dict(self.statuses)
         await self.step()
-        assert (self.world.node.height, self.statuses) == before
+        assert (await self.world.client.state_entries("nonce/"), self.statuses) == before
 
     def message(self, name: str = "ada") -> str:
         return self.statuses[name]["conditions"][0]["message"]
@@ -80,9 +80,9 @@ async def test_a_key_is_assigned_then_banned_and_assigned_again(world: World) ->
     for proposal, (key, reason) in enumerate([(NEW, "KeyAssigned"), (BAN, "AgentBanned"), (NEW, "KeyAssigned")], 1):
         party.wanted = {"ada": key}
         await party.reaches(ada=reason)
-        status = party.statuses["ada"]
-        assert (status["sinceHeight"], status["proposal"], status["registered"]) == (world.node.height, proposal, True)
-        assert party.message().endswith(f"at height {world.node.height}")
+        status, height = party.statuses["ada"], (await world.client.table("proposal.applied"))[-1]["height"]
+        assert (status["sinceHeight"], status["proposal"], status["registered"]) == (height, proposal, True)
+        assert party.message().endswith(f"at height {height}")
         assert party.true_conditions() == ["Ready"]
         assert await read_record(world.client, KeyRecord, "ada") == KeyRecord(key or b"")
     party.wanted = {}
