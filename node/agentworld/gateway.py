@@ -135,7 +135,7 @@ class MemoryGateway(GatewayClient):
             description=await self._description(),
         )
 
-    async def player_request(
+    async def _signed_request(
         self, agent: SigningAgent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
     ) -> dict[str, Any]:
         requester, state, query = Requester(agent.actor_id, agent.signer.public_key), self._chain.state, query or {}

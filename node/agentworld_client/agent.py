@@ -13,21 +13,35 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
 
-from agentworld_client import keys
 from agentworld_client._moved import keep_old_names
-from agentworld_client.agent_keys import SEED_VARIABLE, kept
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
-from agentworld_client.exactly_once import find_unknown_outcome
-from agentworld_client.gateway import GatewayClient
-from agentworld_client.player import PlayerClient, PlayerWorld, find_player_key, identify_world
-from agentworld_client.player_requests import MAX_POLL_SECONDS, WRONG_KEY
+from agentworld_client.exactly_once import find_unknown_outcome, latest_version
+from agentworld_client.gateway import GatewayClient, find_key
+from agentworld_client.key_change import finish_change, replace_key
+from agentworld_client.key_lookup import (
+    attach_key_ring,
+    has_other_keys,
+    is_wrong_key,
+    wrong_key_error,
+    wrong_key_remedy,
+)
+from agentworld_client.key_rings import open_key_ring
+from agentworld_client.player import (
+    PlayerClient,
+    PlayerWorld,
+    agent_of_token,
+    identify_world,
+    open_agent,
+    visible_blocks,
+)
+from agentworld_client.player_requests import WRONG_KEY
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
-from agentworld_core.messages import ActionEnvelope, Genesis, Receipt
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR
 from agentworld_core.world.events import MESSAGE_SENT
@@ -65,6 +79,7 @@ class ConnectedAgent:
         self.agent = agent
         self.id = agent.actor_id
         self.player = PlayerClient(client, agent)
+        self._rekey_lock = asyncio.Lock()
 
     def __repr__(self) -> str:
         return f"<ConnectedAgent {self.id!r} in {self.agent.world_id!r}>"
@@ -83,21 +98,19 @@ class ConnectedAgent:
             except ActionNotTaken as refused:
                 if refused.code == "already_exists":
                     await self.register()
-                elif refused.code == "unauthorized":  # also if the id's owner has left
+                elif refused.reason == WRONG_KEY:  # also if the id's owner has left
                     is_taken = True
                 else:
                     raise
         if is_taken:
-            remedy = (
-                "use the key that registered this agent, or choose a different ID. To keep agent keys when a container"
-                f" restarts, set {SEED_VARIABLE} to a file in a mounted Secret"
-            )
-            raise Unauthorized("is registered with a different key", field="agent", value=self.id, remedy=remedy)
+            raise wrong_key_error(self.id, self.agent.signer)
 
     async def _plan_registration(self, x: int, y: int) -> tuple[bool, tuple[int, int] | None]:
         """Return whether another key owns the id, and the position at which to register if that is needed."""
         record = await self.client.value(AgentRecord.key(self.id).decode())
         if isinstance(record, dict):
+            if record["public_key"] != self.agent.signer.public_key and has_other_keys(self.agent):
+                return await find_key(self.client, self.agent) is None, None
             return record["public_key"] != self.agent.signer.public_key, None
         count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
         return False, next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
@@ -125,6 +138,21 @@ class ConnectedAgent:
         Raises the same errors as ``act``.
         """
         return await self.act(AGENT_LEAVE)
+
+    async def rekey(self, key: Ed25519Signer | None = None) -> None:
+        """Replace the agent's key with ``key``, or with a new one. The agent keeps its id and all its data.
+
+        The new key takes the place of the old one in the key file or the key store, and the old key is kept beside it.
+        Actions and streams continue. If the program is interrupted, the next ``connect`` finds the valid key.
+
+        If you have passed a signer to ``connect``, store ``key`` durably before this call. After an interruption,
+        connect with the old key and repeat the call, which succeeds even if the change has already been made.
+
+        Raises Unsupported below protocol version 5, InvalidField if the new key cannot be stored, Unauthorized if the
+        agent has lost its id to another key, and the same errors as ``act``.
+        """
+        async with self._rekey_lock:
+            await replace_key(self.client, self.agent, key=key, commit=self.submit)
 
     async def act(self, kind: str, /, **payload: Value) -> Receipt:
         """Sign and submit an action, wait for its commit, and return the receipt.
@@ -192,14 +220,10 @@ class ConnectedAgent:
     async def _visible_events(self, start: int | None, wanted: EventFilter, *, follow: bool) -> AsyncIterator[Event]:
         """Yield the matching events that the rules show to this agent, by polling the player API."""
         latest = (await self.player.record())["height"]
-        height = latest + 1 if start is None else start
-        while follow or height <= latest:
-            page = await self.player.events(height, wait_s=MAX_POLL_SECONDS if follow else 0)
-            for event in page["events"]:
-                actor = self.id if event["caused_by"] else None  # a player sees only the ids of its own actions
-                if (follow or event["tick"] <= latest) and wanted.takes(event, actor):
-                    yield Event.from_json(event)
-            height = page["next"]
+        first = latest + 1 if start is None else start
+        async for block in visible_blocks(self.player, first, to=None if follow else latest, wanted=wanted):
+            for event in block["events"]:
+                yield Event.from_json(event)
 
     async def inbox(self) -> AsyncIterator[Message]:
         """Yield the messages in this agent's mailbox, and then new ones as they arrive.
@@ -250,7 +274,7 @@ def connect(
     gateway: str | None = None,
     *,
     key: _Key = None,
-    agent: str,
+    agent: str | None = None,
     patience: float = 300.0,
     token: str | None = None,
     token_file: Path | str | None = None,
@@ -282,15 +306,17 @@ async def connect(
     """Connect to a world, and yield a ``ConnectedAgent`` for the id ``agent``. Use it with ``async with``.
 
     Pass ``agents`` instead of ``agent`` to get a list of agents that share one client. This function does not register
-    them.
+    them. With a player token, omit both: the token names the agent.
 
     ``gateway`` is one address, or several separated by commas. It defaults to the environment variable
     AGENTWORLD_GATEWAY, and then to this machine. ``key`` is a private key file or a signer. Without it, a key is
     generated for each agent and stored for the next run. If the environment variable AGENTWORLD_KEY_SEED_FILE names a
-    file, each agent's key is derived from the seed in that file instead.
+    file, each agent's key is derived from the seed in that file instead. An agent that still has the key of the
+    previous seed moves to the current one, which takes a block.
 
     ``token`` or ``token_file`` gives the bearer token for a world with access control, and ``ca_file`` the CA of its
-    certificate. They default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE.
+    certificate. They default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE. A player's link with
+    ``#token=`` is both the address and the token.
 
     If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
     restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.
@@ -302,14 +328,12 @@ async def connect(
     async with GatewayClient(
         url, connections=connections, token=token, token_file=token_file, ca_file=ca_file
     ) as client:
-        connected_agents = await connected(client, _create_agent, key=key, agent=agent, agents=agents)
+        connected_agents = await _create_agents(client, None, key=key, agent=agent, agents=agents)
         client.patience = patience
-        yield connected_agents
-
-
-def _create_agent(name: str, signer: Ed25519Signer | None, genesis: Genesis) -> Agent:
-    """Create an agent that signs with the given key, or else with the key in the user's key store."""
-    return Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name)
+        changes = (finish_change(client, each.agent, commit=each.submit) for each in connected_agents)
+        for failure in filter(None, await asyncio.gather(*changes, return_exceptions=True)):
+            raise failure
+        yield connected_agents[0] if agents is None else connected_agents
 
 
 async def connected(
@@ -318,25 +342,43 @@ async def connected(
     """Create the ``ConnectedAgent``, or the list of them, that ``connect`` yields.
 
     ``signing`` creates an ``Agent`` from an id, a signer or None, and the genesis. It is not used for the role
-    Player, which cannot read the genesis. Raises TypeError unless exactly one of ``agent`` and ``agents`` is given, and
-    InvalidField for a duplicate id.
+    Player, which cannot read the genesis. Raises TypeError if both ``agent`` and ``agents`` are given, or if neither is
+    given and the token names no agent. Raises InvalidField for a duplicate id.
     """
-    if (agent is None) == (agents is None) or isinstance(agents, str):
-        raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
+    connected_agents = await _create_agents(client, signing, key=key, agent=agent, agents=agents)
+    return connected_agents[0] if agents is None else connected_agents
+
+
+async def _create_agents(
+    client: GatewayClient,
+    signing: Callable[..., Agent] | None,
+    *,
+    key: _Key,
+    agent: str | None,
+    agents: Iterable[str] | None,
+) -> list[ConnectedAgent]:
+    usage = 'connect takes either agent="ada" or agents=["ada", "bob"]'
+    if (agent is not None and agents is not None) or isinstance(agents, str):
+        raise TypeError(usage)
     names = [*(agents or ())] if agent is None else [agent]
     if duplicates := [name for name, count in Counter(names).items() if count > 1]:
         raise InvalidField("is listed more than once", field="agent", value=duplicates[0])
-    signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
+    ring = None if key is None else open_key_ring(key)
     world = await identify_world(client)
+    if agent is None and agents is None:
+        if not agent_of_token(world):
+            raise TypeError(f"{usage}, unless a player token names the agent")
+        names = [agent_of_token(world)]
 
     async def create_agent(name: str) -> Agent:
-        if not isinstance(world, PlayerWorld):
-            return signing(name, signer, world)
-        player_key = signer or await find_player_key(client, name, world=world)
-        return Agent(player_key, world_id=world.world_id, actor_id=name)
+        if signing is None or isinstance(world, PlayerWorld):
+            return await open_agent(client, name, world=world, ring=ring)
+        created = signing(name, None if ring is None else ring.first, world)
+        if ring is not None and created.signer.key_id == ring.first.key_id:
+            attach_key_ring(created, ring)
+        return created
 
-    connected_agents = [ConnectedAgent(client, await create_agent(name)) for name in names]
-    return connected_agents if agent is None else connected_agents[0]
+    return [ConnectedAgent(client, await create_agent(name)) for name in names]
 
 
 def refusal_error(refused: Mapping[str, Any]) -> ActionNotTaken:
@@ -350,7 +392,7 @@ def refusal_error(refused: Mapping[str, Any]) -> ActionNotTaken:
         remedy = remedy and remedy.replace(f"send {AGENT_REGISTER}", "call register()")
     elif field not in (None, "payload_cbor"):  # the kernel's text about a payload names its own field
         message = f"{field}: {message}"
-    return ActionNotTaken(refused["code"], message, remedy=remedy)
+    return ActionNotTaken(refused["code"], message, remedy=remedy, reason=refused.get("reason"))
 
 
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:
@@ -375,6 +417,9 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
             return result
         # "waiting" means that another action with this nonce is in the mempool. Either of them may still be committed.
         if refused is not None and not refused.get("retryable") and "waiting" not in refused:
+            if is_wrong_key(refused):
+                remedy = wrong_key_remedy(latest_version(action).public_key)
+                refused = {**refused, "remedy": remedy, "reason": WRONG_KEY}
             raise refusal_error(refused)
         if now() > deadline:
             raise OutcomeUnknown(

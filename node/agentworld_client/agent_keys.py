@@ -21,6 +21,8 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.state import AgentRecord, LeftRecord
 
 SEED_VARIABLE = "AGENTWORLD_KEY_SEED_FILE"
+SEED_ENTRY, PREVIOUS_SEED_ENTRY = "seed", "previous"
+"""The entries of a seed's Secret, which are also the names of its files in a pod."""
 
 
 def seed_file() -> Path | None:
@@ -44,8 +46,12 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
     An agent that a fork has inherited from its parent world reuses the key that it had there. If the environment
     names a seed file, the key is derived from the seed instead, and nothing is stored.
     """
-    path = key_path(agent, genesis.world_id, key_scope_of(genesis_hash(genesis)))
-    return load_or_create_key(agent, path, lambda: _find_inherited_key(agent, genesis))
+    return load_or_create_key(agent, key_path_in(genesis, agent), lambda: _find_inherited_key(agent, genesis))
+
+
+def key_path_in(genesis: Genesis, agent: str) -> Path:
+    """Return the file for an agent's key in the world with this genesis."""
+    return key_path(agent, genesis.world_id, key_scope_of(genesis_hash(genesis)))
 
 
 def key_path(agent: str, world_id: str, key_scope: str) -> Path:
@@ -58,8 +64,9 @@ def key_path(agent: str, world_id: str, key_scope: str) -> Path:
 
 
 def stored_keys(agent: str) -> Iterator[Ed25519Signer]:
-    """Yield the keys that the user has stored for this agent id in any world."""
-    return map(load, sorted((user_data_dir() / ".agents").glob(f"*/{agent}.pem")))
+    """Yield the keys that the user has stored for this agent id in any world, including replaced ones."""
+    store = user_data_dir() / ".agents"
+    return map(load, sorted(store.glob(f"*/{agent}.pem")) + sorted(store.glob(f"*/{agent}.*.pem")))
 
 
 def load_or_create_key(agent: str, path: Path, find_inherited: Callable[[], Ed25519Signer | None]) -> Ed25519Signer:

@@ -1,7 +1,8 @@
 """The choice of the token and the CA for each request of a client.
 
-The token and the CA are chosen separately. Each comes from the first of these that has one: the client's arguments,
-``register_credentials``, and the environment. A client that is given ``credentials`` uses nothing else.
+The token and the CA are chosen separately. Each comes from the first of these that has one: the client's arguments, a
+link with a token, ``register_credentials``, and the environment. A client that is given ``credentials`` uses nothing
+else.
 
 Token and CA files are read again while the client runs, because Kubernetes updates a mounted Secret in place.
 """
@@ -19,6 +20,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agentworld_client.credentials import Credentials, find_credentials, find_replacement
+from agentworld_client.links import split_link
 from agentworld_client.util.ca_bundle import MAX_BUNDLE_BYTES, create_tls_context, parse_ca_bundle
 from agentworld_client.util.os_errors import reason_of
 from agentworld_client.util.redaction import without_credentials
@@ -49,7 +51,8 @@ def parse_pasted_token(text: str, *, field: str) -> str:
     token = parse_token(text.encode(), max_characters=MAX_TOKEN_CHARACTERS) if text.isascii() else None
     if token is None:
         raise InvalidField(
-            f"is not a valid token: a token is one line of 16 to {MAX_TOKEN_CHARACTERS} ASCII characters without spaces",
+            f"is not a valid token: a token is one line of 16 to {MAX_TOKEN_CHARACTERS} ASCII characters without"
+            " spaces",
             field=field,
             remedy="copy the whole value of the entry `token` in the token's Secret, after decoding it from base64",
         )
@@ -139,6 +142,19 @@ def environment_token() -> str:
     """Return the token that AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE gives, or an empty string."""
     token = _environment_token()
     return token if isinstance(token, str) else token.content(time.monotonic())
+
+
+def token_of_links(addresses: str) -> str | None:
+    """Return the token in the links among comma-separated gateway addresses, or None. Raises InvalidField."""
+    tokens = {split_link(url.strip())[1] for url in addresses.split(",")} - {""}
+    if len(tokens) > 1:
+        raise InvalidField("has links with different tokens", field="gateway", remedy="use the links of one player")
+    if not tokens:
+        return None
+    token = parse_token(tokens.pop().encode(), max_characters=MAX_TOKEN_CHARACTERS)
+    if token is None:
+        raise InvalidField("is a link with a malformed token", field="gateway", remedy="copy the whole link again")
+    return token
 
 
 def is_share_link(url: str) -> bool:

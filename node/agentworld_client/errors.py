@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from agentworld_client.credentials import NodeIdentityMismatch
+from agentworld_client.links import split_link
 from agentworld_client.startup import Startup
 from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TlsRequired, Unauthenticated
@@ -92,8 +93,8 @@ class GatewayUnreachable(NotAvailable):
 class ActionNotTaken(AgentWorldError):
     """An action was refused, either by the node or by the world's rules in a block. ``code`` gives the reason."""
 
-    def __init__(self, code: str, message: str, *, remedy: str | None = None):
-        super().__init__(message, remedy=remedy)
+    def __init__(self, code: str, message: str, *, remedy: str | None = None, reason: str | None = None):
+        super().__init__(message, remedy=remedy, reason=reason)
         self.code = code  # type: ignore[misc]  # set per instance
 
 
@@ -163,8 +164,11 @@ _WRONG_ADDRESS_REMEDY = "use the URL of a gateway; `agentworld list` shows the U
 
 
 def checked_addresses(text: str) -> list[str]:
-    """Parse comma-separated gateway addresses into a list of URLs. Raise InvalidField for an invalid address."""
-    return [_checked_address(url.strip(), text) for url in text.split(",")]
+    """Parse comma-separated gateway addresses into a list of URLs. Raise InvalidField for an invalid address.
+
+    The token of a link is left out.
+    """
+    return [_checked_address(split_link(url.strip())[0], text) for url in text.split(",")]
 
 
 def is_address(text: str) -> bool:
@@ -176,13 +180,6 @@ def is_address(text: str) -> bool:
 
 
 def _checked_address(url: str, text: str) -> str:
-    if "#token=" in url:
-        raise InvalidField(
-            "is a link to the web UI, which contains a token",
-            field="gateway",
-            value=without_credentials(text),
-            remedy="use only the part before #, and put the token into AGENTWORLD_TOKEN",
-        )
     if "//" not in url and ":" in url:
         url = f"http://{url}"  # a bare HOST:PORT
     try:

@@ -8,6 +8,9 @@ original again.
 There is one exception. If a later action of the same program has spent the nonce, the refusal is final, because signing
 again would reverse the order of the two actions.
 
+An action that is refused because its agent's key has been replaced is signed with the new key, if the agent has it. It
+keeps its nonce, which each key counts separately. The actions thus stay in order, and signing twice gives one action.
+
 An ``ActionEnvelope`` is frozen, so the submission state is attached to it as attributes that are not part of the
 message:
 
@@ -19,16 +22,19 @@ message:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied, retry_after_ms
+from agentworld_client.key_lookup import is_wrong_key
 from agentworld_client.player_requests import SigningAgent
-from agentworld_client.transport import MIN_BACKOFF_SECONDS
+from agentworld_client.transport import MIN_BACKOFF_SECONDS, log
 from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of
+from agentworld_core.world.actions import sign_action
 from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
 MAX_SIGNING_ROUNDS = 20
@@ -52,10 +58,12 @@ class Turns:
     def __init__(self, nonce: int) -> None:
         self.first = self.last = nonce
         self._loop_and_semaphore: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
+        self._gate: asyncio.Lock | None = None
+        self._tasks_at_gate = 0
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the state for pickling, without the semaphore: a copy limits its own submissions."""
-        return {**vars(self), "_loop_and_semaphore": None}
+        return {**vars(self), "_loop_and_semaphore": None, "_gate": None, "_tasks_at_gate": 0}
 
     def here(self) -> asyncio.Semaphore:
         """Return the semaphore that a submission holds while it is in flight. Each event loop gets a new one."""
@@ -63,6 +71,19 @@ class Turns:
         if self._loop_and_semaphore is None or self._loop_and_semaphore[0] is not loop:
             self._loop_and_semaphore = loop, asyncio.Semaphore(self.AT_ONCE)
         return self._loop_and_semaphore[1]
+
+    @asynccontextmanager
+    async def _at_gate(self) -> AsyncIterator[None]:
+        """Hold the gate, which exists only during a change of the key and lets the waiting tasks through in order."""
+        gate = self._gate = self._gate or asyncio.Lock()
+        self._tasks_at_gate += 1
+        try:
+            async with gate:
+                yield
+        finally:
+            self._tasks_at_gate -= 1
+            if not self._tasks_at_gate:
+                self._gate = None
 
     def overtaken(self, nonce: int, used: NonceWindow) -> bool:
         """Return whether a later action of this program has been committed ahead of the action with ``nonce``.
@@ -72,6 +93,45 @@ class Turns:
         """
         highest_used = used.next_free - 1
         return nonce < highest_used and self.first <= highest_used <= self.last
+
+
+@asynccontextmanager
+async def submitting_in_turn(actions: Sequence[ActionEnvelope]) -> AsyncIterator[None]:
+    """Wait until the first action's agent may submit. Actions that wait for a change of its key get the new one."""
+    turns: Turns | None = getattr(actions[0], "_turns", None) if actions else None
+    if turns is None:
+        yield
+        return
+    if turns._gate is not None:  # noqa: SLF001
+        async with turns._at_gate():  # noqa: SLF001
+            for action in map(latest_version, actions):
+                if not may_be_committed(action):
+                    _sign_with_current_key(action)
+    async with turns.here():
+        yield
+
+
+@asynccontextmanager
+async def submitting_alone(action: ActionEnvelope) -> AsyncIterator[None]:
+    """Wait for the earlier submissions of an action's agent, and hold back later ones. The action itself may pass."""
+    turns: Turns = getattr(action, "_turns")  # noqa: B009 - not a field of the message
+    object.__delattr__(action, "_turns")
+    async with turns._at_gate(), AsyncExitStack() as stack:  # noqa: SLF001
+        for _ in range(turns.AT_ONCE):
+            await stack.enter_async_context(turns.here())
+        yield
+
+
+def _sign_with_current_key(action: ActionEnvelope) -> ActionEnvelope:
+    """Replace an action that can never be executed with one signed by its agent's current key, and return that."""
+    agent = signing_agent(action)
+    if agent is None or agent.signer.public_key == action.public_key:
+        return action
+    successor = sign_action(action, agent.signer)
+    for name in ("_renewal", "_turns"):
+        object.__setattr__(successor, name, getattr(action, name, None))
+    object.__setattr__(action, "_renewal", successor)
+    return successor
 
 
 def may_be_committed(action: ActionEnvelope) -> bool:
@@ -115,7 +175,8 @@ class Submission:
     """One batch of actions that is being submitted, with the latest result of each.
 
     ``post`` sends actions to a gateway and returns their results. ``read`` returns the value of a state key. With
-    ``wait``, the gateway is asked to respond only after the commit.
+    ``wait``, the gateway is asked to respond only after the commit. ``recover_key`` gets an agent and its refused
+    public key, and returns whether the agent now signs with the key that the world has.
     """
 
     def __init__(
@@ -125,7 +186,9 @@ class Submission:
         wait: bool,
         post: Callable[[Sequence[ActionEnvelope], bool], Awaitable[list[dict[str, Any]]]],
         read: Callable[[str], Awaitable[Value]],
+        recover_key: Callable[[SigningAgent, bytes], Awaitable[bool]] | None = None,
     ):
+        self._recover_key = recover_key
         self._actions = [latest_version(action) for action in actions]
         self._wait = wait
         self._post = post
@@ -143,7 +206,9 @@ class Submission:
         deadline = now() + patience
         rounds_left = MAX_SIGNING_ROUNDS
         while True:
-            if rounds_left and (indexes := self._refused_for_nonce()):
+            if rounds_left and (indexes := await self._sign_with_new_keys()):
+                rounds_left -= 1
+            elif rounds_left and (indexes := self._refused_for_nonce()):
                 if await self._sign_again(indexes):
                     rounds_left -= 1
                 else:
@@ -176,6 +241,27 @@ class Submission:
             results = error_results(actions, error)
         for index, result in zip(indexes, results, strict=True):
             self._results[index] = result
+
+    async def _sign_with_new_keys(self) -> list[int]:
+        """Sign the actions that were refused for their key with the agent's valid key, and return their indexes."""
+        indexes = []
+        is_recovered: dict[tuple[str, bytes], bool] = {}
+        for index, result in enumerate(self._results):
+            action = self._actions[index]
+            if self._recover_key is None or not is_wrong_key(_refusal(result)):
+                continue
+            if (agent := signing_agent(action)) is None:
+                continue
+            if (sender := (action.actor_id, action.public_key)) not in is_recovered:
+                try:
+                    is_recovered[sender] = await self._recover_key(agent, action.public_key)
+                except AgentWorldError as error:  # the caller gets the refusals, which are accurate
+                    log.warning("failed to look for the current key of %s: %s", action.actor_id, error)
+                    is_recovered[sender] = False
+            if is_recovered[sender]:
+                self._actions[index] = _sign_with_current_key(latest_version(action))
+                indexes.append(index)
+        return indexes
 
     def _refused_for_nonce(self) -> list[int]:
         """Return the indexes of the actions that were refused for their nonce and can be signed again."""

@@ -5,15 +5,22 @@ These requests work with every role, and they are the only way to read a world w
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
-from agentworld_client.agent_keys import key_path, load_or_create_key, seed_file, stored_keys
+from agentworld_client.agent_keys import kept, key_path, key_path_in, load_or_create_key, seed_file, stored_keys
 from agentworld_client.errors import GatewayError
+from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.player_requests import DEFAULT_ROWS, WRONG_KEY
+from agentworld_client.key_lookup import attach_key_ring
+from agentworld_client.key_rings import FileKeys, KeyRing, SeedKeys
+from agentworld_client.player_requests import DEFAULT_ROWS, MAX_POLL_SECONDS, WRONG_KEY
 from agentworld_client.submit import Agent
-from agentworld_core.access import PLAYER_ROLE
+from agentworld_core.access import OTHER_AGENT, PLAYER_ROLE
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import Unauthorized
 from agentworld_core.ids import check_hash
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
@@ -74,13 +81,37 @@ class PlayerClient:
         return await self.client.player_request(self.agent, "agent")
 
 
+async def visible_blocks(
+    player: PlayerClient, start: int, *, to: int | None, wanted: EventFilter
+) -> AsyncIterator[dict[str, Any]]:
+    """Yield the ``height`` and the matching visible ``events`` of each block that has any, up to the height ``to``."""
+    height = start
+    while to is None or height <= to:
+        # A poll ends only with a visible event, so it must not wait for one after the last block.
+        page = await player.events(height, wait_s=MAX_POLL_SECONDS if to is None else 0)
+        for tick, events in groupby(page["events"], itemgetter("tick")):
+            # A player sees only the ids of its own actions.
+            matching = [
+                each for each in events if wanted.takes(each, player.agent.actor_id if each["caused_by"] else None)
+            ]
+            if matching and (to is None or tick <= to):
+                yield {"height": tick, "events": matching}
+        height, latest = page["next"], page["height"]
+        if to is not None and latest < height <= to:
+            await player.client.player_world(after=latest, wait_s=MAX_POLL_SECONDS)
+
+
 @dataclass(frozen=True)
 class PlayerWorld:
-    """The identity of a world as a player knows it. It takes the place of the genesis, which a player cannot read."""
+    """The identity of a world as a player knows it. It takes the place of the genesis, which a player cannot read.
+
+    ``agent_id`` is the only agent that the client's token allows, or empty if the token names none.
+    """
 
     world_id: str
     key_scope: str
     is_fork: bool
+    agent_id: str = ""
 
 
 async def identify_world(client: GatewayClient) -> Genesis | PlayerWorld:
@@ -91,7 +122,44 @@ async def identify_world(client: GatewayClient) -> Genesis | PlayerWorld:
         if error.reason != PLAYER_ROLE:
             raise
     world = await client.player_world()
-    return PlayerWorld(str(world.get("world_id")), str(world.get("key_scope")), bool(world.get("is_fork")))
+    return PlayerWorld(
+        str(world.get("world_id")),
+        str(world.get("key_scope")),
+        bool(world.get("is_fork")),
+        str(world.get("agent_id") or ""),
+    )
+
+
+def agent_of_token(world: Genesis | PlayerWorld) -> str:
+    """Return the id of the agent that the client's token names, or an empty string."""
+    return world.agent_id if isinstance(world, PlayerWorld) else ""
+
+
+async def open_agent(
+    client: GatewayClient, agent_id: str, *, world: Genesis | PlayerWorld, ring: KeyRing | None
+) -> Agent:
+    """Return an agent that signs with the keys of ``ring``, or else with its default keys.
+
+    Raises Unauthorized if the client's token names another agent.
+    """
+    if (allowed := agent_of_token(world)) not in ("", agent_id):
+        message, remedy = f"is not allowed, because the token is for the agent {allowed}", "omit the agent's ID"
+        raise Unauthorized(message, field="agent", value=agent_id, remedy=remedy, reason=OTHER_AGENT)
+    ring = ring or await _open_default_ring(client, agent_id, world)
+    agent = Agent(ring.first, world_id=world.world_id, actor_id=agent_id)
+    attach_key_ring(agent, ring)
+    return agent
+
+
+async def _open_default_ring(client: GatewayClient, agent_id: str, world: Genesis | PlayerWorld) -> KeyRing:
+    """Return the keys from the seed file, or else from the user's key store, where a missing key is created."""
+    if (seed_path := seed_file()) is not None:
+        return SeedKeys(seed_path, agent_id)
+    if isinstance(world, PlayerWorld):
+        await find_player_key(client, agent_id, world=world)
+        return FileKeys(key_path(agent_id, world.world_id, world.key_scope))
+    kept(agent_id, world)
+    return FileKeys(key_path_in(world, agent_id))
 
 
 async def find_player_key(client: GatewayClient, agent_id: str, *, world: PlayerWorld) -> Ed25519Signer:

@@ -25,7 +25,7 @@ from pathlib import Path
 
 import aiohttp
 
-from agentworld_client.credential_lookup import CredentialLookup, has_password
+from agentworld_client.credential_lookup import CredentialLookup, has_password, token_of_links
 from agentworld_client.credentials import Credentials, PinnedCertificate
 from agentworld_client.errors import (
     GatewayError,
@@ -83,6 +83,8 @@ class HttpTransport:
         self.max_answer_bytes = max_answer_bytes
         self._follow_redirects = follow_redirects
         self._connections = connections
+        if (credentials, token, token_file) == (None, None, None):
+            token = token_of_links(url)
         self._credentials = CredentialLookup(
             self.urls, credentials=credentials, token=token, token_file=token_file, ca_file=ca_file
         )
@@ -120,7 +122,8 @@ class HttpTransport:
         Raises GatewayError or GatewayUnreachable if the error is not retryable or the time is up. While the world is
         paused, the request is retried indefinitely, unless ``patience`` is zero.
         """
-        deadline = asyncio.get_running_loop().time() + self.patience
+        started_at = asyncio.get_running_loop().time()
+        deadline = started_at + self.patience
         failures = 0
         search = SchemeSearch(self)
         while True:
@@ -133,6 +136,10 @@ class HttpTransport:
                 error = search.explain(url, failure)
                 failures += 1
                 now = asyncio.get_running_loop().time()
+                if failures == 1:
+                    # A gateway cuts a waiting request when its token expires. If the wait counted as time for retries,
+                    # the request might never be repeated with the renewed token.
+                    deadline = max(deadline, min(now, started_at + _requested_wait(path)) + self.patience)
                 if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
                     if now > self._paused_at + _PAUSE_WARNING_GAP_SECONDS:
                         log.warning("the world is paused; actions will wait until it resumes")
@@ -278,6 +285,12 @@ class SchemeSearch:
         """Return whether to retry. While TLS is turned on or off, the gateways behind one address may differ."""
         has_tls_address = any(url.lower().startswith("https:") for url in self._transport.urls)
         return error.retryable or (error.code == TlsRequired.code and has_tls_address)
+
+
+def _requested_wait(path: str) -> int:
+    """Return for how many seconds a request asks the gateway to wait for a block."""
+    found = re.search(r"[?&](?:wait_s|timeout_s)=(\d+)", path)
+    return 0 if found is None else int(found[1])
 
 
 def _refusal_of(url: str, response: aiohttp.ClientResponse, body: bytes) -> GatewayError | GatewayUnreachable:

@@ -16,7 +16,6 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +45,7 @@ from agentworld_client.visibility import visible_receipt
 from agentworld_core.errors import AgentWorldError, InvalidField, Paused
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
+from agentworld_core.world.agent_keys import AGENT_BANNED, WRONG_KEY
 
 __all__ = ["INSTRUCTIONS", "LONGEST_CALL", "SEAL_SECONDS", "WorldServer", "log", "serving", "tools_of"]
 
@@ -59,6 +59,10 @@ SEAL_SECONDS = 60
 _PAUSE_CHECK_SECONDS = 1.5
 _LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 _OUTAGES = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable)
+_LOCKOUTS = {
+    AGENT_BANNED: "you are banned from this world",
+    WRONG_KEY: "this MCP server does not have your agent's current key, and the person who runs it must read its log",
+}
 
 
 def _publish(tools: Toolset) -> list[Tool]:
@@ -121,9 +125,9 @@ class WorldServer(Server[Any]):
         for record in records.values():
             self._start(_repeat(self._until_next_seal, record.seal))
 
-    @cached_property
+    @property
     def tokens(self) -> dict[str, str]:
-        """The bearer token of each agent, for clients on HTTP."""
+        """The bearer token of each agent, for clients on HTTP. It changes with the agent's key."""
         return {name: current_token(player.me, self._watch.key_scope) for name, player in self._watch.players.items()}
 
     def create_initialization_options(self, *_: Any, **__: Any) -> Any:
@@ -372,6 +376,9 @@ def _explain(error: Exception, offered: Collection[str]) -> str:
     """Return the answer that tells a model why its call was not done. It names only ``offered`` tools."""
     if isinstance(error, Paused):  # raised in this module, so it holds no text of other agents
         return error.message
+    if isinstance(error, AgentWorldError) and error.reason in _LOCKOUTS:
+        log.warning("%s", error)  # the remedy is for the person who runs the server
+        return f"Not done: {_LOCKOUTS[error.reason]}. Repeating the call will not help."
     if isinstance(error, ActionNotTaken | RuleFailed):
         # With the role Submit or in an in-process world, the text of a rule's failure may quote secrets.
         reason = visible_receipt({"code": error.code, "message": str(error)})["message"]

@@ -1,7 +1,8 @@
 """Bearer tokens with which MCP clients act as agents over HTTP.
 
 A token is a hash of the agent's key, the world's genesis and a random secret in the user's data directory. Replacing
-the secret revokes the token. An agent without a secret has the token that version 0.1.0 derived from the key alone.
+the secret or the key revokes the token. An agent without a secret has the token that version 0.1.0 derived from the key
+alone.
 
 The secret belongs to the agent's key and not to one world. A fork keeps the keys of its agents, so a secret per world
 would let a revoked token from 0.1.0 work again in every new fork.

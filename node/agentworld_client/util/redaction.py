@@ -9,10 +9,14 @@ from __future__ import annotations
 import re
 
 
+def without_token(url: str) -> str:
+    """Remove the token from a link to the web UI, or from a list of links."""
+    return re.sub("([#&]token=).*", r"\1…", url)
+
+
 def without_credentials(url: str) -> str:
     """Remove passwords and the secrets of invitation and web UI links from a URL, or from a list of URLs."""
-    url = re.sub("#token=.*", "#token=…", url)
-    return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", url))
+    return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", without_token(url)))
 
 
 def redact_urls(text: str) -> str:

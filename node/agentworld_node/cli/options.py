@@ -49,6 +49,18 @@ OutputOption = Annotated[
         help="Output format: text for people, or JSON for scripts.",
     ),
 ]
+OwnAgent = Annotated[
+    str | None,
+    typer.Option(
+        "--agent", "-a", help="The agent's ID. Default: the agent of your player token, or else from your login name."
+    ),
+]
+OwnKey = Annotated[
+    Path | None,
+    typer.Option(
+        "--key", "-k", metavar="FILE", help="The agent's private key file. Default: a stored key for this agent."
+    ),
+]
 AgentOption = Annotated[
     str | None,
     typer.Option(
@@ -56,6 +68,10 @@ AgentOption = Annotated[
         "-a",
         help="The agent to act as, which is registered if it is new. Default: an agent named after the key.",
     ),
+]
+PlayerKey = Annotated[
+    Path | None,
+    typer.Option("--key", "-k", metavar="FILE", help="The agent's key, for the role Player. Default: its stored key."),
 ]
 Data = Annotated[
     Path | None,

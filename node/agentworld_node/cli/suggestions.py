@@ -6,6 +6,7 @@ import os
 import shlex
 from pathlib import Path
 
+from agentworld_client.util.redaction import without_token
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 
 
@@ -19,5 +20,5 @@ def format_command(*arguments: object, gateway: str | None = None, key: Path | N
     if key is not None:
         options += ["--key", key]
     if gateway not in default_gateways:
-        options += ["--gateway", gateway]
+        options += ["--gateway", without_token(str(gateway))]
     return shlex.join(["agentworld", *map(str, (*arguments, *options))])

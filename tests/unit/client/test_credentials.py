@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,10 @@ from agentworld_client.credentials import Credentials, register_credentials
 from agentworld_client.errors import GatewayError, OutcomeUnknown
 from agentworld_client.exactly_once import error_results, may_be_committed
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
+from agentworld_node.cli.suggestions import format_command
 from tests.authority import Authority
 from tests.unit.client.scripted import hang_up, refusal, scripted
 from tests.unit.core.ledger.chains import Chain
@@ -84,10 +87,41 @@ def test_a_share_link_and_a_password_do_not_get_the_token_of_the_environment(mon
         GatewayClient("https://ada:pw@aurora.example", token=NEW)
 
 
-def test_a_link_to_the_web_ui_is_rejected_without_its_token() -> None:
-    with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN") as caught:
-        GatewayClient(f"{URL}/#token={NEW}")
+@pytest.mark.parametrize("ending", ["/#token={}", "#token={}", "/#300&token={}", "/invite/secret#token={}&45-300"])
+async def test_the_token_of_a_link_is_sent_and_never_shown(ending: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AGENTWORLD_TOKEN", OLD)
+    async with scripted(OK) as gateway, GatewayClient(link := gateway.url + ending.format(NEW)) as client:
+        await client.status()
+    assert gateway.authorizations == [f"Bearer {NEW}"]
+    assert gateway.requests[0][1].endswith("/v1/status")
+    assert NEW not in client.url + repr(client) + redact_urls(link) + format_command("status", gateway=link)
+
+
+@pytest.mark.parametrize(
+    "link", [f"{URL}/#token={NEW}%20x", f"{URL}/#token={NEW},{URL}/#token={OLD}", f"ftp://host/#token={NEW}"]
+)
+def test_an_unusable_link_is_rejected_without_its_token(link: str) -> None:
+    with pytest.raises(InvalidField, match="gateway") as caught:
+        GatewayClient(link)
     assert NEW not in str(caught.value)
+
+
+async def test_a_poll_that_is_cut_after_a_long_wait_is_repeated_with_the_renewed_token(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, loop = tmp_path / "token", asyncio.get_running_loop()
+    path.write_text(OLD)
+
+    async def expire(_: web.Request) -> web.Response:
+        path.write_text(NEW)
+        monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + 25)
+        return refusal(503, "not_available", retryable=True)
+
+    world = web.json_response({"description": {}, "now_ms": 0})
+    async with scripted(expire, REVOKED, world) as gateway, GatewayClient(gateway.url, token_file=path) as client:
+        monkeypatch.setattr(credential_lookup, "RELOAD_SECONDS", 3600)
+        await client.player_world(after=1, wait_s=30)
+    assert gateway.authorizations == [f"Bearer {token}" for token in (OLD, OLD, NEW)]
 
 
 @pytest.mark.parametrize(

@@ -9,14 +9,18 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.errors import GatewayError
 from agentworld_client.event_text import HIDDEN_KINDS
+from agentworld_client.events import as_fields, build_table
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.terminal import visible
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.formats import print_json
-from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption
+from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, PlayerKey
 from agentworld_node.cli.output import errors, value_text
+from agentworld_node.cli.own_agent import connect_as_player
 
 _STANDARD_COLUMNS = ("height", "time_ms", "event")
 """The columns that every event has."""
@@ -43,6 +47,7 @@ async def events(
     *,
     start: Annotated[int, typer.Option("--from", min=1, help="First height.")] = 1,
     to: Annotated[str, typer.Option("--to", metavar="HEIGHT", help="Last height; HEAD is the latest block.")] = "HEAD",
+    key: PlayerKey = None,
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: Annotated[
         TableFormat,
@@ -57,6 +62,8 @@ async def events(
     In CSV, control characters are escaped, and text that a spreadsheet would evaluate as a formula is prefixed with an
     apostrophe. JSON output contains all text unchanged.
 
+    With a player token, the table has the events that the agent may see, without their times.
+
     Examples:
         agentworld events > events.csv
         agentworld events 'agent.*' --from 100 -o json
@@ -64,8 +71,13 @@ async def events(
     is_head = to.upper() == "HEAD"
     if not is_head and not (to.isascii() and to.isdecimal() and start <= int(to) < 2**63):
         raise InvalidField("must be HEAD, or a height that is not before --from", field="--to", value=to)
+    last = None if is_head else int(to)
     async with GatewayClient(",".join(gateways)) as client:
-        all_rows = await client.table(kinds or "*", start=start, to=None if is_head else int(to))
+        try:
+            all_rows = await client.table(kinds or "*", start=start, to=last)
+        except GatewayError as denial:
+            me = await connect_as_player(client, denial, key=key)
+            all_rows = await _visible_rows(me, kinds or "*", start=start, last=last)
     rows = [row for row in all_rows if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
     if not rows:
         errors.print("[dim]no matching events in these blocks[/]")
@@ -79,6 +91,18 @@ async def events(
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow(map(_csv_cell, names))
     writer.writerows([_csv_cell(row[name]) if name in row else "" for name in names] for row in rows)
+
+
+async def _visible_rows(
+    me: ConnectedAgent, kinds: list[str] | str, *, start: int, last: int | None
+) -> list[dict[str, Any]]:
+    """Return the rows of the events that an agent may see."""
+    parts = []
+    async for event in me.events(start, kind=kinds, follow=False):
+        if last is not None and event.height > last:
+            break
+        parts.append(({"height": event.height, "event": event.name}, as_fields(event.data)))
+    return build_table(parts)
 
 
 def _csv_cell(value: Any) -> str:

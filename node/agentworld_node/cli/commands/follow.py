@@ -9,16 +9,19 @@ from typing import Annotated, Any
 import typer
 from rich.text import Text
 
+from agentworld_client.errors import GatewayError
 from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.player import visible_blocks
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.dev.event_lines import styled_event
 from agentworld_node.cli.formats import Output, print_json
-from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption
+from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption, PlayerKey
 from agentworld_node.cli.output import console, errors
+from agentworld_node.cli.own_agent import connect_as_player
 
 
 @command(app)
@@ -35,6 +38,7 @@ async def follow(
         list[str] | None,
         typer.Option("--kind", help="Show only events of this kind, such as agent.moved or module.*. Can be repeated."),
     ] = None,
+    key: PlayerKey = None,
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: OutputOption = Output.table,
 ) -> None:
@@ -46,6 +50,8 @@ async def follow(
     With --agent or --kind, blocks without matching events are skipped and do not count toward --count. In scripts, use
     --no-follow or --to so that the command exits.
 
+    With a player token, the command prints only the events that the agent may see.
+
     Examples:
         agentworld follow
         agentworld follow --from 1 --no-follow --agent ada
@@ -54,7 +60,12 @@ async def follow(
         raise InvalidField("must not be less than --from", field="--to", value=to)
     event_filter = EventFilter(tuple(kinds or ()), agent and check_id(agent, field="--agent"))
     async with GatewayClient(",".join(gateways)) as client:
-        head_height = (await client.status())["head"]["height"]
+        me = None
+        try:
+            head_height = (await client.status())["head"]["height"]
+        except GatewayError as denial:
+            me = await connect_as_player(client, denial, key=key)
+            head_height = (await me.player.record())["height"]
         first = start or max(head_height, 1)
         last = min(head_height, to or head_height) if no_follow else to
         if first > head_height:
@@ -62,7 +73,12 @@ async def follow(
             waiting = "" if no_follow else f"; waiting for block {first}"
             errors.print(f"[dim]{notice}{waiting}[/]")
         printed = 0
-        async for block in client.events(first, to=last, patience=math.inf, wanted=event_filter):
+        if me is None:
+            blocks = client.events(first, to=last, patience=math.inf, wanted=event_filter)
+        else:
+            client.patience = math.inf
+            blocks = visible_blocks(me.player, first, to=last, wanted=event_filter)
+        async for block in blocks:
             if output is Output.json:
                 print_json(block)
             else:
@@ -73,7 +89,9 @@ async def follow(
 
 
 def _print_block(block: Mapping[str, Any], *, hidden_kinds: Sequence[str]) -> None:
-    details = f" {block['block_hash']} by {block['proposer_id']} term {block['term']}"
+    details = ""
+    if "block_hash" in block:  # a player gets only the height and the events
+        details = f" {block['block_hash']} by {block['proposer_id']} term {block['term']}"
     console.print(Text.assemble((str(block["height"]), "bold"), (details, "dim")))
     for event in block["events"]:
         if event["kind"] not in hidden_kinds:

@@ -10,20 +10,20 @@ from typing import Annotated, Any
 import typer
 from rich.markup import escape
 
-from agentworld_client import keys
 from agentworld_client.audit.inspector import Inspector
+from agentworld_client.errors import GatewayError
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.player import PlayerClient, PlayerWorld, find_player_key, identify_world
-from agentworld_client.submit import Agent
+from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ids import check_id, is_id
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.json_values import HEX, render
-from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, PlayerKey, SourceOption
 from agentworld_node.cli.output import console, print_pairs, print_rows, value_text
+from agentworld_node.cli.own_agent import connect_agent, connect_as_player, require_agent_of_token
 from agentworld_node.cli.suggestions import format_command
 from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.cli.world_sources import open_source
@@ -190,13 +190,10 @@ async def agent(
 
 @command(inspect_app)
 async def view(
-    agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's ID.")],
-    key: Annotated[
-        Path | None,
-        typer.Option(
-            "--key", "-k", metavar="FILE", help="The agent's key, for the role Player. Default: its stored key."
-        ),
-    ] = None,
+    agent_id: Annotated[
+        str, typer.Argument(metavar="ID", help="The agent's ID. Default: the agent of your player token.")
+    ] = "",
+    key: PlayerKey = None,
     events_from: Annotated[
         int | None,
         typer.Option("--from", min=1, help="Also list the events that the agent could see from this height on."),
@@ -215,6 +212,9 @@ async def view(
         agentworld inspect view ada --source game.tar --height 12
         agentworld inspect view ada --source game.tar --from 1 -o json
     """
+    if not agent_id and source is None:
+        async with GatewayClient(gateway) as client:
+            agent_id = require_agent_of_token(await identify_world(client), field="ID")
     check_id(agent_id, field="id")
     is_current = source is None and (height, events_from, genesis_hash) == (None, None, None)
     document = await _fetch_own_view(gateway, agent_id, key) if is_current else {}
@@ -239,13 +239,21 @@ async def view(
 @command(inspect_app)
 async def receipt(
     action_id: Annotated[str, typer.Argument(metavar="ID", help="The action's ID.")],
+    key: PlayerKey = None,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show the receipt of an action, which records its result."""
-    async with _open_inspector(source or gateway, genesis_hash) as inspector:
-        document = await inspector.receipt(action_id)
+    """Show the receipt of an action, which records its result. A player token shows only those of its own agent."""
+    try:
+        async with _open_inspector(source or gateway, genesis_hash) as inspector:
+            document = await inspector.receipt(action_id)
+    except GatewayError as denial:
+        if genesis_hash is not None:  # a player's receipt has no proof
+            raise
+        async with GatewayClient(source or gateway) as client:
+            me = await connect_as_player(client, denial, key=key)
+            document = await me.player.receipt(action_id) | {"proof": []}
     summary = {name: value for name, value in document.items() if name not in ("action", "proof")}
     action = {name: value for name, value in (document.get("action") or {}).items() if name in _ACTION_FIELDS}
     pairs = [(name.replace("_", " "), value) for name, value in (*summary.items(), *action.items())]
@@ -309,8 +317,7 @@ async def _fetch_own_view(gateway: str, agent_id: str, key: Path | None) -> dict
         world = await identify_world(client)
         if not isinstance(world, PlayerWorld):
             return {}
-        signer = await find_player_key(client, agent_id, world=world) if key is None else keys.load(key)
-        view = await PlayerClient(client, Agent(signer, world_id=world.world_id, actor_id=agent_id)).view()
+        view = await (await connect_agent(client, agent_id, world=world, key=key)).view()
     return view | {"errors": dict.fromkeys(view["failed_views"], "the node's log has the error"), "proof": []}
 
 

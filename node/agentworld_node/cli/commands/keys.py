@@ -1,4 +1,4 @@
-"""The ``agentworld keys`` commands, which generate and show key files and list a world's trusted keys."""
+"""The ``agentworld keys`` commands, which generate, show and replace key files and list a world's trusted keys."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from agentworld_client import keys as key_files
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import Answer, command, command_group
-from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OwnAgent, OwnKey
 from agentworld_node.cli.output import print_pairs, print_rows
 
-keys_app = command_group("keys", "Generate and show key files, and list a world's keys.")
+keys_app = command_group("keys", "Generate key files, replace an agent's key, and list a world's keys.")
 
 
 @command(keys_app)
@@ -38,10 +38,38 @@ def show(file: Annotated[Path, typer.Argument(help="A private key file.")]) -> A
     return _public_key_answer(key_files.load(file), file)
 
 
+@command(keys_app)
+async def rotate(agent: OwnAgent = None, key: OwnKey = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Replace an agent's key with a new one. The agent keeps its ID and its data.
+
+    The new key takes the place of the old one in its file, and the old key is kept beside it. It is safe to interrupt
+    the command. The world needs protocol version 5.
+
+    If the agent's key is lost, or a thief has replaced it, the command fails and prints the new public key. The world's
+    administrator can assign that key with an AgentKey resource, and other commands then use it.
+
+    Examples:
+        agentworld keys rotate --agent ada
+        agentworld keys rotate --agent ada --key ada.pem
+    """
+    from agentworld_client.gateway import GatewayClient
+    from agentworld_client.key_lookup import key_ring_of
+    from agentworld_client.key_rings import FileKeys
+    from agentworld_client.player import identify_world
+    from agentworld_node.cli.own_agent import connect_agent, default_agent_id
+
+    async with GatewayClient(gateway) as client:
+        world = await identify_world(client)
+        me = await connect_agent(client, agent or default_agent_id(world), world=world, key=key)
+        await me.rekey()
+    ring = key_ring_of(me.agent)
+    return _public_key_answer(me.agent.signer, ring.path if isinstance(ring, FileKeys) else None)
+
+
 @command(keys_app, "list")
 async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the trusted and the revoked keys in a world's latest membership directory."""
-    # Importing the client takes longer than generating a key, so only this command imports it.
+    # Importing the client takes longer than generating a key, so only the commands that need it import it.
     from agentworld_client.gateway import GatewayClient
 
     async with GatewayClient(gateway) as client:
@@ -56,9 +84,9 @@ async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     )
 
 
-def _public_key_answer(signer: Ed25519Signer, file: Path) -> Answer:
+def _public_key_answer(signer: Ed25519Signer, file: Path | None) -> Answer:
     summary = {
-        "file": str(file),
+        "file": None if file is None else str(file),
         "key_id": signer.key_id,
         "public_key": signer.public_key.hex(),
         "peer_id": peer_id_of(signer.public_key),

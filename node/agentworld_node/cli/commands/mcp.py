@@ -15,8 +15,10 @@ import typer
 
 from agentworld_client.agent import ConnectedAgent, connect
 from agentworld_client.agent_keys import seed_file
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+from agentworld_client.player import identify_world
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.extras import need_extra
 from agentworld_client.util.os_errors import raise_open_file_limit
@@ -26,18 +28,20 @@ from agentworld_node.cli.app import app, command
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import errors, print_rows
+from agentworld_node.cli.own_agent import require_agent_of_token
 
 DEFAULT_HOST = "127.0.0.1"
 GATEWAY_TIMEOUT_SECONDS = 20
 """How long to retry an unreachable gateway before the model receives an error."""
 
 AgentIds = Annotated[
-    list[str],
+    list[str] | None,
     typer.Option(
         "--agent",
         "-a",
         metavar="ID",
-        help="The agent's ID. With --http, repeat the option or separate several IDs with commas.",
+        help="The agent's ID. With --http, repeat the option or separate several IDs with commas."
+        " Default: the agent of the player token.",
     ),
 ]
 HttpPort = Annotated[
@@ -103,7 +107,7 @@ Renew = Annotated[
 
 @command(app)
 async def mcp(
-    agents: AgentIds,
+    agents: AgentIds = None,
     *,
     port: HttpPort = None,
     host: Host = DEFAULT_HOST,
@@ -128,6 +132,7 @@ async def mcp(
     There are two kinds of token. The agents' tokens (--tokens, --renew) admit models to this server. For a world with
     access control, the server itself needs a gateway token with the role Player or Submit in AGENTWORLD_TOKEN or
     AGENTWORLD_TOKEN_FILE. Models never see that token. With either role, they see only the data that the rules show.
+    A player token, or a player's link as --gateway, serves the one agent that it names.
 
     Examples:
         agentworld mcp --agent ada
@@ -138,11 +143,12 @@ async def mcp(
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
 
-    names = _split_commas(agents)
+    names = _split_commas(agents or [])
     if port is None:
         _check_stdio_options(names, renew=renew, has_http_options=bool(host != DEFAULT_HOST or allow_host or token_dir))
     _check_combinations(model=model, record=record, renew=renew, token_dir=token_dir)
     hosts = _parse_hosts(host, allow_host or [], has_tokens=token_dir is not None)
+    names = names or [await _fetch_agent_of_token(gateway)]
     tokens = None if token_dir is None else TokenDirectory(token_dir, sorted(set(names)), now_ms=monotonic_ms())
     raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
@@ -184,6 +190,11 @@ async def mcp(
         else:
             _print_token_files(url_of(listener), {name: str(token_dir / name) for name in names}, output)
         await _until_first_ends(server_task, server.following)
+
+
+async def _fetch_agent_of_token(gateway: str) -> str:
+    async with GatewayClient(gateway) as client:
+        return require_agent_of_token(await identify_world(client), field="--agent")
 
 
 def _split_commas(values: list[str]) -> list[str]:

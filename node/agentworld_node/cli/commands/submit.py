@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import getpass
 import re
 import time
 from collections.abc import Mapping
@@ -13,31 +11,32 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.agent_keys import kept
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.exactly_once import find_unknown_outcome, latest_version
-from agentworld_client.gateway import GatewayClient
-from agentworld_client.player import PlayerWorld, find_player_key, identify_world
+from agentworld_client.gateway import GatewayClient, find_key
+from agentworld_client.key_change import finish_change
+from agentworld_client.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of, wrong_key_remedy
+from agentworld_client.key_rings import open_key_ring
+from agentworld_client.player import PlayerClient, identify_world, open_agent
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.util.input_files import decode_argument, read_file, source_name
-from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
-from agentworld_core.ids import id_like
+from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TimedOut
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_json, parse_json_stream
-from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
-from agentworld_core.world.state import MAX_NONCE
+from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS, sign_action
+from agentworld_core.world.state import MAX_NONCE, LeftRecord
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.completion import complete
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.json_values import respell_as_json
 from agentworld_node.cli.node_status import describe_clocks
-from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption, OwnAgent, OwnKey
 from agentworld_node.cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
+from agentworld_node.cli.own_agent import default_agent_id
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null|True|False|None', re.DOTALL)
@@ -55,15 +54,8 @@ async def submit(
         ),
     ] = None,
     *,
-    key: Annotated[
-        Path | None,
-        typer.Option(
-            "--key", "-k", metavar="FILE", help="The agent's private key file. Default: a stored key for this agent."
-        ),
-    ] = None,
-    agent: Annotated[
-        str | None, typer.Option("--agent", "-a", help="The agent's ID. Default: derived from your login name.")
-    ] = None,
+    key: OwnKey = None,
+    agent: OwnAgent = None,
     file: Annotated[
         list[Path] | None,
         typer.Option(
@@ -107,9 +99,9 @@ async def submit(
         if words:
             return await _describe_action_kind(words[0], gateway)
         return Answer({}, lambda: typer.echo(context.get_help()))
-    first_nonce = nonce or time.time_ns() // 1000
-    _check_nonce(first_nonce)
-    signer = None if key is None else key_files.load(key)
+    if nonce is not None:
+        _check_nonce(nonce)
+    ring = None if key is None else open_key_ring(key)
     if agent is None and not (words or file):
         raise typer.BadParameter(
             "is missing; specify an action kind such as agent.register, or --file", param_hint="KIND"
@@ -118,21 +110,17 @@ async def submit(
     async with GatewayClient(gateway) as client:
         world = await identify_world(client)
         requested = await _convert_and_validate(client, requested, may_be_repeated=nonce is not None)
-        agent = agent or _login_name()
-        uses_stored_key = signer is None
-        if isinstance(world, PlayerWorld):
-            signer = signer or await find_player_key(client, agent, world=world)
-        else:
-            signer = signer or kept(agent, world)
-        newcomer = ConnectedAgent(client, _create_agent(signer, world.world_id, agent, first_nonce=first_nonce - 1))
-        if uses_stored_key and nonce is None and requested[0][0] != AGENT_REGISTER and not await _has_left(newcomer):
-            await newcomer.register()
-        actor = _create_agent(signer, world.world_id, agent, first_nonce=first_nonce)
+        me = ConnectedAgent(client, await open_agent(client, agent or default_agent_id(world), world=world, ring=ring))
+        await finish_change(client, me.agent, commit=me.submit)
+        if key is None and nonce is None and requested[0][0] != AGENT_REGISTER and not await _has_left(me):
+            await me.register()
+        actor = _with_nonce(me.agent, nonce or time.time_ns() // 1000)
         actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in requested]
         if nonce is not None:
             # The client may re-sign an action under a new nonce, but it never re-signs a copy. Copying therefore
             # preserves the requested nonce.
-            actions = [dataclasses.replace(action) for action in actions]
+            signer = await _find_key_of_first_attempt(me, actions[0])
+            actions = [sign_action(action, signer) for action in actions]
         await _send(client, actions, wait=wait, output=output)
     return None
 
@@ -140,7 +128,8 @@ async def submit(
 async def _has_left(agent: ConnectedAgent) -> bool:
     if agent.client.is_player:
         return bool((await agent.player.record())["status"] == "left")
-    return bool(await agent.client.value(f"left/{agent.id}"))
+    record = await agent.client.value(LeftRecord.key(agent.id).decode())
+    return record is not None and LeftRecord.from_value(record).has_registered
 
 
 async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: bool, output: Output) -> None:
@@ -163,6 +152,9 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         message = "interrupted, but the actions may still be committed"
         print_error(TimedOut(message, remedy=_retry_advice(actions)), output)
         raise
+    for action, receipt in zip(actions, receipts, strict=True):
+        if is_wrong_key(receipt.get("error", {})):
+            receipt["error"]["remedy"] = wrong_key_remedy(latest_version(action).public_key)
     if output is Output.json:
         for receipt in receipts:
             print_json(receipt)
@@ -254,17 +246,32 @@ async def _describe_action_kind(kind: str, gateway: str) -> Answer:
     return Answer(payloads, show)
 
 
-def _create_agent(signer: Ed25519Signer, world_id: str, agent: str, *, first_nonce: int) -> Agent:
-    """Create an agent whose next action is signed with the nonce ``first_nonce``."""
-    return Agent(signer, world_id=world_id, actor_id=agent, clock=lambda: (first_nonce - 1) * 1000)
+def _with_nonce(agent: Agent, nonce: int) -> Agent:
+    """Return a copy of an agent whose next action is signed with this nonce."""
+    copy = Agent(agent.signer, world_id=agent.world_id, actor_id=agent.actor_id, clock=lambda: (nonce - 1) * 1000)
+    attach_key_ring(copy, key_ring_of(agent))
+    return copy
 
 
-def _login_name() -> str:
-    """Return the default agent ID: the login name, or ``me`` if the user has none, as in some containers."""
-    try:
-        return id_like(getpass.getuser()) or "me"
-    except (KeyError, OSError):
-        return "me"
+async def _find_key_of_first_attempt(me: ConnectedAgent, action: ActionEnvelope) -> Ed25519Signer:
+    """Return the key with which an earlier run has sent this action, or else the agent's valid key.
+
+    Each key has its own nonces. After a change of the key, the new key would execute the action a second time.
+    """
+    if not has_other_keys(me.agent):
+        return me.agent.signer
+    for key in key_ring_of(me.agent).candidates():
+        earlier = PlayerClient(me.client, Agent(key, world_id=action.world_id, actor_id=me.id))
+        try:
+            receipt = await earlier.receipt(sign_action(action, key).action_id)
+        except GatewayError as error:
+            if error.code != NotFound.code:
+                raise
+        else:
+            if not is_wrong_key(receipt):
+                return key
+    await find_key(me.client, me.agent)
+    return me.agent.signer
 
 
 def _check_nonce(nonce: int) -> None:
