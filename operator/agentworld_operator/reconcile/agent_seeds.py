@@ -1,8 +1,11 @@
 """Create the Secrets of ``spec.agentKeySecrets``, with the seeds from which agent programs derive their keys.
 
-An agent's ID belongs permanently to its first key, so a new seed cannot replace a lost one. An annotation on the
-genesis ConfigMap therefore lists the Secrets that have existed. If one of them is missing, it is reported and not
-generated again.
+An agent needs its old key to move to a new one, so a new seed cannot replace a lost one. An annotation on the genesis
+ConfigMap therefore lists the Secrets that have existed. If one of them is missing, it is reported and not generated
+again.
+
+To rotate a seed, the user edits the Secret and keeps the old seed in the entry ``previous``. Each agent then moves
+itself when it connects. Until all have, both seeds are needed, so both are backed up.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import dataclasses
 import secrets
 from collections.abc import Mapping
 
+from agentworld_client.agent_keys import PREVIOUS_SEED_ENTRY, SEED_ENTRY
 from agentworld_client.util.secret_files import parse_secret
 from agentworld_control.restore.handoff import handoff_secret_name
 from agentworld_core.dataclass import dataclass
@@ -20,12 +24,13 @@ from agentworld_operator.resources.objects import Object, annotation, data_of, m
 KNOWN_SEEDS = "agentworld.dev/agent-key-secrets"
 """Annotation on the genesis ConfigMap with the comma-separated names of the Secrets that must not be generated."""
 
-_SEED_ENTRY = "seed"
-
 
 @dataclass(frozen=True, kw_only=True)
 class AgentSeeds:
-    """The usable seeds by the name of their Secret, and a message for each Secret without one."""
+    """The usable seeds, and a message for each unusable one.
+
+    A seed is listed under the name of its Secret, and a previous seed under ``NAME/previous``.
+    """
 
     seeds: Mapping[str, str] = dataclasses.field(repr=False)
     problems: tuple[str, ...]
@@ -49,15 +54,22 @@ async def ensure_agent_seeds(scope: WorldScope) -> AgentSeeds:
                 " Secret from a backup, or remove its name from the list to abandon these agents"
             )
             continue
-        secret = secret or await _create_secret(scope, name, secrets.token_hex(32))
+        secret = secret or await _create_secret(scope, name, {SEED_ENTRY: secrets.token_hex(32)})
         if secret is None:
             continue  # The applier has recorded the reason for the status.
         if seed := _seed_in(secret):
             seeds[name] = seed
         else:
             problems.append(
-                f"Secret {name} has no entry {_SEED_ENTRY} with 32 to 1024 ASCII characters; restore the entry, or"
+                f"Secret {name} has no entry {SEED_ENTRY} with 32 to 1024 ASCII characters; restore the entry, or"
                 " choose a name that no Secret has"
+            )
+        if previous := _seed_in(secret, PREVIOUS_SEED_ENTRY):
+            seeds[f"{name}/{PREVIOUS_SEED_ENTRY}"] = previous
+        elif PREVIOUS_SEED_ENTRY in data_of(secret):
+            problems.append(
+                f"the entry {PREVIOUS_SEED_ENTRY} of Secret {name} is not a seed of 32 to 1024 ASCII characters; put"
+                " the old seed there, or remove the entry"
             )
     names = sorted(name for name in world.spec.agent_key_secrets if name in seeds or name in known)
     await scope.applier.annotate(genesis, {KNOWN_SEEDS: ",".join(names)})
@@ -65,13 +77,25 @@ async def ensure_agent_seeds(scope: WorldScope) -> AgentSeeds:
 
 
 async def restore_agent_seeds(scope: WorldScope, seeds: Mapping[str, str]) -> list[str]:
-    """Create the Secrets for the seeds of a key backup. Return the names of the Secrets that hold a different seed."""
+    """Create the Secrets for the seeds of a key backup. Return the names of the Secrets that lack their seed."""
     conflicting = []
-    for name, seed in seeds.items():
-        secret = await _find_secret(scope, name) or await _create_secret(scope, name, seed)
-        if secret is not None and _seed_in(secret) != seed:
+    for name, entries in group_by_secret(seeds).items():
+        secret = await _find_secret(scope, name) or await _create_secret(scope, name, entries)
+        if secret is None:
+            continue
+        # The user may have rotated the seed after the backup.
+        if entries.get(SEED_ENTRY) not in (_seed_in(secret), _seed_in(secret, PREVIOUS_SEED_ENTRY)):
             conflicting.append(name)
     return conflicting
+
+
+def group_by_secret(seeds: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    """Return the entries of each Secret, given the seeds as ``AgentSeeds`` lists them."""
+    grouped: dict[str, dict[str, str]] = {}
+    for path, seed in seeds.items():
+        name, _, entry = path.partition("/")
+        grouped.setdefault(name, {})[entry or SEED_ENTRY] = seed
+    return grouped
 
 
 async def _find_secret(scope: WorldScope, name: str) -> Object | None:
@@ -80,17 +104,16 @@ async def _find_secret(scope: WorldScope, name: str) -> Object | None:
     return scope.applier.get("Secret", name) or await scope.context.kube.get("Secret", namespace, name)
 
 
-async def _create_secret(scope: WorldScope, name: str, seed: str) -> Object | None:
+async def _create_secret(scope: WorldScope, name: str, entries: Mapping[str, str]) -> Object | None:
     secret = {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": metadata(scope.world.metadata, name, component="agent-keys"),
         "type": "Opaque",
-        "immutable": True,
-        "data": {_SEED_ENTRY: to_base64(seed.encode())},
+        "data": {entry: to_base64(seed.encode()) for entry, seed in entries.items()},
     }
     return await scope.applier.create(secret)
 
 
-def _seed_in(secret: Object) -> str | None:
-    return parse_secret(data_of(secret).get(_SEED_ENTRY, b""))
+def _seed_in(secret: Object, entry: str = SEED_ENTRY) -> str | None:
+    return parse_secret(data_of(secret).get(entry, b""))

@@ -7,6 +7,7 @@ import dataclasses
 import pytest
 
 from agentworld_control.restore.key_backup import KeyBackup
+from agentworld_operator.reconcile.agent_seeds import group_by_secret
 from agentworld_operator.resources.objects import data_of
 from tests.unit.operator.buckets import BACKUP, IDENTITY, OLD, Buckets, lost_world, put_secret
 from tests.unit.operator.harness import Harness, running
@@ -42,6 +43,22 @@ async def test_deleted_seed_is_reported_until_the_user_restores_it() -> None:
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") != MISSING
     assert decrypted_backup(harness).agent_seeds == {"folk": seed}
+
+
+async def test_an_edit_of_the_seed_is_backed_up_and_restored_with_the_previous_seed() -> None:
+    harness = await running(1, agentKeySecrets=["folk"], backup=BACKUP)
+    assert not harness.kube.read("Secret", "folk").get("immutable")
+    entries = {"seed": "n" * 64, "previous": seed_of(harness)}
+    harness.kube.remove("Secret", "folk")
+    put_secret(harness, "folk", entries | {"previous": "too short"})
+    await harness.settle()
+    assert "entry previous of Secret folk" in harness.message("World", "aurora", "Degraded")
+    harness.kube.remove("Secret", "folk")
+    put_secret(harness, "folk", entries)
+    await harness.settle()
+    seeds = decrypted_backup(harness).agent_seeds
+    assert seeds == {"folk": entries["seed"], "folk/previous": entries["previous"]}
+    assert group_by_secret(seeds) == {"folk": entries}
 
 
 @pytest.mark.parametrize("name", ["aurora-sinks", "aurora-0-keys"])
