@@ -8,6 +8,7 @@ from collections.abc import Collection, Set
 from agentworld.chain import MemoryChain
 from agentworld_client.description import description_of
 from agentworld_core.world.actions import payload_schemas_for
+from agentworld_core.world.agent_keys import AGENT_REKEY
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.modules.isolation import RULE_ENTRY
@@ -16,7 +17,7 @@ from agentworld_core.world.modules.output import is_kernel_kind, kinds_of
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
-BUILT_IN_ACTION_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), *GOVERNANCE_KINDS])
+BUILT_IN_ACTION_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), AGENT_REKEY, *GOVERNANCE_KINDS])
 
 
 def check_action_kinds(chain: MemoryChain, kinds: Set[str]) -> None:

@@ -14,6 +14,8 @@ SENTENCES = {
     "agent.moved": "[{agent_id} ]moved to {to}",
     "agent.left": "[{agent_id} ]left the world",
     "agent.left by a module": "{agent_id} was removed by {module_id}: {reason}",
+    "agent.key_changed": "{agent_id} has a new key",
+    "agent.key_changed to none": "{agent_id} was banned",
     "object.created": "[{owner} ]created [object ]{object_id}: {data}",
     "object.updated": "[{owner} ]updated [object ]{object_id}: {data}",
     "object.deleted": "[{owner} ]deleted [object ]{object_id}",
@@ -50,9 +52,10 @@ HIDDEN_KINDS = (
     "nonces.used",
     "module.state_updated",
     "module.rows_changed",
+    "object.swept",
     "artifact.put",
 )
-"""Event kinds that are shown only on request, because they accompany every block or action, or contain module code."""
+"""Event kinds that are shown only on request, because they are routine bookkeeping or contain module code."""
 
 
 def format_event(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
@@ -63,7 +66,11 @@ def format_event(kind: str, payload: Any, text: Callable[[str, Any], str]) -> st
     if kind in SENTENCES and isinstance(payload, Mapping):
         if kind == "module.rolled_back" and not payload.get("to_version"):
             payload = {**payload, "to_version": "none"}
-        template_key = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
+        template_key = kind
+        if kind == "agent.left" and "module_id" in payload:
+            template_key = f"{kind} by a module"
+        elif kind == "agent.key_changed" and payload.get("new") is None:
+            template_key = f"{kind} to none"
         with suppress(KeyError):  # an event of another protocol version has different fields
             template = SENTENCES[template_key].replace("[", "").replace("]", "")
             return template.format_map({name: text(name, value) for name, value in payload.items()})

@@ -50,6 +50,11 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value], 
     return lines
 
 
+def describe_key_changes(changes: dict[str, Value]) -> list[str]:
+    """Return a phrase for each key that a change set assigns, and for each agent that it bans."""
+    return [assignment.describe() for assignment in parse_changes(changes).agent_keys] if changes else []
+
+
 async def _describe_version(
     client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None, *, code: bytes = b""
 ) -> Mapping[str, Any]:

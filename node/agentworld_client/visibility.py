@@ -45,6 +45,7 @@ _OWNER_FIELDS = {
     "agent.registered": ("agent_id",),
     "agent.moved": ("agent_id",),
     "agent.left": ("agent_id",),
+    "agent.key_changed": ("agent_id",),
     "object.created": ("owner",),
     "object.updated": ("owner",),
     "object.deleted": ("owner",),

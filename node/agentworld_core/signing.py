@@ -267,7 +267,7 @@ def verify_bytes(public_key: bytes, signature: bytes, data: bytes) -> bool:
 
 # Reading Ed25519 private keys from files. For an unsupported format, the error explains how to convert it.
 #
-# An agent is permanently bound to its key, so the errors never suggest generating a new one.
+# A new key would not be that of the registered agent, so the errors never suggest generating one.
 
 _PEM_LABEL = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
 _PEM_PRIVATE_KEY = re.compile(r"-----BEGIN ([A-Z0-9 ]*PRIVATE KEY)-----([^:]+?)-----END \1-----")

@@ -8,10 +8,12 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.ids import KIND_LENGTH, is_kind
+from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED, AGENT_REKEY
 from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
 from agentworld_core.world.modules.output import is_kernel_kind
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.rule_schema import script_error
+from agentworld_core.world.state import AGENT_KEYS
 from agentworld_sandbox.script_calls import ScriptCall, find_calls
 
 _KIND_SYNTAX = (
@@ -72,6 +74,10 @@ def warn_of_impossible_kinds(trees: Mapping[str, ast.Module], decorator: str, pa
             (similar,) = difflib.get_close_matches(pattern.removesuffix("*"), EVENT_KINDS, 1, cutoff=0)
             problem = f"the kernel has no such event; did you mean {similar}?"
             category = UnknownEventWarning
+        elif decorator == "on" and pattern == AGENT_REKEY:
+            problem = (
+                f"from protocol version {AGENT_KEYS} on, rules do not see it; use @on_event({AGENT_KEY_CHANGED!r})"
+            )
         else:
             continue
         places = (

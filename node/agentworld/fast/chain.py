@@ -210,6 +210,7 @@ class _FastRun(StepRun):
         for event in expired:
             self.emit(*event)
         self.deliver_events()
+        self.sweep_objects()
 
     def execute_alone(self, action: ActionEnvelope) -> Executed:
         """Execute one action with a new budget."""

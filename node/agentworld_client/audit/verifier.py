@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_client.audit.checkpoint import chain_before, prove_genesis
+from agentworld_client.audit.key_changes import KeyChange, key_changes_of
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import Tip, WorldSource
 from agentworld_client.util.files import atomic_writer
@@ -67,7 +68,8 @@ class VerificationReport:
 
     ``replayed`` is true if the blocks were executed again, and false if only hashes, links, signatures and certificates
     were checked. ``signers`` are the validators that certified the last block, as members of ``epoch``. ``renewals``
-    are the heights at which governance replaced the validators on its own authority (a rekey).
+    are the heights at which governance replaced the validators on its own authority (a rekey). ``key_changes``
+    are the changes of agents' keys in these blocks, or None unless this verifier has replayed all of them.
     """
 
     world_id: str
@@ -84,6 +86,7 @@ class VerificationReport:
     from_height: int = 1
     replayed: bool = False
     renewals: tuple[int, ...] = ()
+    key_changes: tuple[KeyChange, ...] | None = None
 
     def as_dict(self) -> dict[str, Any]:
         """Return the report as a JSON object."""
@@ -174,6 +177,7 @@ class Verifier:
         self._fetched = 0
         self._stored = 0
         self._signers: tuple[str, ...] = ()
+        self._key_changes: list[KeyChange] | None = [] if replay else None
 
     def observe(self, observer: Observer) -> None:
         """Set the callback that receives each block that is replayed from now on."""
@@ -186,6 +190,7 @@ class Verifier:
         one. If this verifier replays blocks, ``chain`` must be a ``ChainState``, which includes the world state.
         """
         self.chain, self._stored, self._actions = chain, chain.height, actions
+        self._key_changes = None
         self._signers = tuple(vote.validator_id for vote in certificate.votes)
 
     async def verify(
@@ -280,6 +285,7 @@ class Verifier:
             renewals=tuple(
                 item.effective_height for item in self.chain.directories if item.directory.activation_delay == 0
             ),
+            key_changes=None if self._key_changes is None else tuple(self._key_changes),
         )
 
     async def _verify_next_page(
@@ -304,7 +310,9 @@ class Verifier:
         try:
             if self.replay and isinstance(chain, ChainState):
                 execution = replay_bundle(chain, bundle)
-                self.chain = execution.chain_after(bundle.block)
+                self.chain = replayed = execution.chain_after(bundle.block)
+                if self._key_changes is not None:
+                    self._key_changes += key_changes_of(execution, replayed.tree)
             else:
                 self.chain = check_links(chain, bundle)
         except SandboxFault:

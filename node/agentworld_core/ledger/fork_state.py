@@ -75,8 +75,8 @@ def with_agent_keys(state: FirstState, keys: Mapping[str, bytes]) -> FirstState:
 
 
 def agent_keys_of(tree: Tree) -> dict[str, bytes]:
-    """Return the public key of every agent in a state by agent id, including agents that have left the world."""
-    return {agent_id: record.public_key for agent_id, record in _agent_records(tree)}
+    """Return the public key of every agent in a state by agent id, including agents that have left, unless banned."""
+    return {agent_id: record.public_key for agent_id, record in _agent_records(tree) if record.public_key}
 
 
 def _agent_records(tree: Tree) -> Iterator[tuple[str, AgentRecord | LeftRecord]]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from agentworld_client.audit.key_changes import KeyChange
 from agentworld_client.audit.verifier import VerificationReport
+from agentworld_core.signing import key_id_of
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.cli.output import print_pairs
+from agentworld_node.cli.output import console, print_pairs
+
+MAX_PRINTED_KEY_CHANGES = 50
 
 
 def new_sandbox() -> Sandbox:
@@ -44,3 +48,14 @@ def print_verification_report(report: VerificationReport, *, pinned: bool) -> No
             ("blocks", f"{report.fetched_blocks} read, {report.stored_blocks} from the store"),
         ],
     )
+    changes = report.key_changes or ()
+    if (omitted := len(changes) - MAX_PRINTED_KEY_CHANGES) > 0:
+        console.print(f"{omitted} earlier key changes are omitted; --output json lists all")
+    for change in changes[-MAX_PRINTED_KEY_CHANGES:]:
+        console.print(_describe_key_change(change), markup=False)
+
+
+def _describe_key_change(change: KeyChange) -> str:
+    result = "is banned" if change.new is None else f"has the key {key_id_of(bytes.fromhex(change.new))}"
+    author = "its own key" if change.proposal is None else f"proposal {change.proposal} of the governance keys"
+    return f"height {change.height}: {change.agent_id} {result}, by {author} {', '.join(change.signed_by)}"

@@ -24,6 +24,7 @@ import logging
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from agentworld_client.util.clock import monotonic_ms, unix_ms, world_ms
@@ -69,12 +70,15 @@ from agentworld_core.ordering.origins import (
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.world.actions import AGENT_REGISTER, check_actor, envelope_id
+from agentworld_core.world.actions import AGENT_REGISTER, check_actor, check_admission, envelope_id
+from agentworld_core.world.agent_keys import AGENT_REKEY
+from agentworld_core.world.modules.governance import PROPOSAL_APPLY
 from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.gossip_queue import GossipQueue
+from agentworld_node.gateway.key_changes import EarlyActions, awaited_key_error, is_key_error
 from agentworld_node.gateway.mempool_file import SavedAction
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.ledger.ledger import Ledger
@@ -167,6 +171,8 @@ class GatewayRole:
         self._set_aside_until_ms: dict[str, int] = {}
         self._waiters = CommitWaiters(MAX_AWAITED_ACTIONS)
         self._gossip_queue = GossipQueue()
+        self._early_actions = EarlyActions()
+        self._key_change_height = 0  # of the last block that may have changed an agent's key
         self._last_message_number = 0
         self._has_deferred = asyncio.Event()
         self._admitting_deferred = asyncio.Lock()
@@ -227,6 +233,8 @@ class GatewayRole:
                 else:
                     # The action skipped verification as a duplicate, but its original has been dropped since.
                     error = _original_dropped_error()
+                if is_key_error(error):
+                    error = awaited_key_error(action, self.mempool.of_actor(action.actor_id)) or error
                 error = error or self.check_timestamp(action.timestamp_ms)
                 if error is None and source and action.actor_id not in blocked_actors:
                     self._charge_rate_limit(action, blocked_actors)
@@ -258,12 +266,13 @@ class GatewayRole:
     def _depends_on_deferred(self, action: ActionEnvelope) -> bool:
         """Return whether checking this action requires verifying the backlog of gossiped (deferred) actions first.
 
-        That is the case if one of them has the same nonce, or if the action's agent is unknown, because its
-        registration may be among them.
+        That is the case if one of them has the same nonce, or if the action's agent or key is unknown, because its
+        registration or its key change may be among them.
         """
         if self.deferred.has_nonce_of(action):
             return True
-        return action.action_kind != AGENT_REGISTER and self._deduplicator.actors().agent(action.actor_id) is None
+        agent = self._deduplicator.actors().agent(action.actor_id)
+        return action.action_kind != AGENT_REGISTER and (agent is None or agent.public_key != action.public_key)
 
     def _charge_rate_limit(self, action: ActionEnvelope, blocked_actors: BlockedActors) -> None:
         """Charge a verified action to its agent's rate limit.
@@ -424,8 +433,22 @@ class GatewayRole:
             # The ledger has jumped to a snapshot during the check. Only the new state can show whether an action was
             # committed before that snapshot, so start over.
             return await self._check_unseen(actions, skip_time_check=skip_time_check, exact=exact)
+        if self._key_change_height > height:
+            # A key may have been replaced during the check. The block has only dropped the actions in the mempool.
+            for action in unseen:
+                errors[id(action)] = self._recheck_key(action, errors[id(action)])
         # Filter again: during the check, an action may have been committed, or have arrived by another path.
         return errors, {id(action) for action in self._deduplicator.filter_unseen(unseen, since=height)}
+
+    def _recheck_key(self, action: ActionEnvelope, error: AgentWorldError | None) -> AgentWorldError | None:
+        """Return the verdict on an action in the current state, given the ``error`` or None from an earlier state."""
+        if error is not None and not is_key_error(error):
+            return error
+        try:
+            check_admission(self._deduplicator.actors(), action, register_pending=True)
+        except AgentWorldError as refusal:
+            return refusal.with_traceback(None)
+        return None
 
     async def _check(self, actions: Sequence[ActionEnvelope], *, skip_time_check: bool, exact: bool) -> Checked:
         """Verify actions against the current state, allowing those of agents whose registration is still pending."""
@@ -629,33 +652,51 @@ class GatewayRole:
             entries = [entry for entry in entries if entry.action.action_id not in set_aside]
         forged_messages: set[int] = set()  # their remaining actions are skipped
         blocked_actors: BlockedActors = {}
-        now_ms, now_unix_ms = monotonic_ms(), unix_ms()
         for entry in entries:
             action, peer_id = entry.action, entry.peer_id
             if entry.message in forged_messages or id(action) not in still_new or action.action_id in self.mempool:
                 continue
-            source, origin = self._place_gossiped(action, peer_id)
             try:
-                self._add_to_mempool(
-                    action,
-                    errors[id(action)],
-                    source=source,
-                    blocked_actors=blocked_actors,
-                    origin=origin,
-                    forwarded=True,
-                    waited_ms=now_ms - entry.since_ms,
-                    accepted_at_ms=now_unix_ms - (now_ms - entry.since_ms),
-                )
+                self._add_gossiped(entry, errors[id(action)], blocked_actors)
             except AgentWorldError as refused:
                 self._count_refused(refused)
                 if isinstance(refused, _BANNABLE_ERRORS):
-                    self.scores.ban(peer_id, "action", now_ms, why=str(refused))
+                    self.scores.ban(peer_id, "action", monotonic_ms(), why=str(refused))
                     forged_messages.add(entry.message)
                 elif were_deferred and self.ledger.first_height == 1 and self.verifier.is_verified(envelope_id(action)):
                     # Another action with the same nonce may have been committed while this one was deferred. Record
                     # that reason for the sender. A node without the full history cannot do so, because the nonce may
                     # have been used by this very action.
                     self._drop_if_stale(action)
+
+    def _add_gossiped(
+        self, entry: GossipedAction, error: AgentWorldError | None, blocked_actors: BlockedActors
+    ) -> None:
+        """Add a peer's action like ``_add_to_mempool``. Keep one with an unknown key, which may be a new one."""
+        if is_key_error(error):
+            self._early_actions.add(entry)
+        source, origin = self._place_gossiped(entry.action, entry.peer_id)
+        waited_ms = monotonic_ms() - entry.since_ms
+        self._add_to_mempool(
+            entry.action,
+            error,
+            source=source,
+            blocked_actors=blocked_actors,
+            origin=origin,
+            forwarded=True,
+            waited_ms=waited_ms,
+            accepted_at_ms=unix_ms() - waited_ms,
+        )
+
+    def _admit_early_actions(self) -> None:
+        """Add the gossiped actions to the mempool whose keys have become valid since this node refused them."""
+        entries = self._early_actions.take(monotonic_ms())
+        unseen = {id(action) for action in self._deduplicator.filter_unseen([entry.action for entry in entries])}
+        blocked_actors: BlockedActors = {}
+        for entry in entries:
+            if id(entry.action) in unseen:
+                with suppress(AgentWorldError):  # the refusal was counted when the action arrived
+                    self._add_gossiped(entry, self._recheck_key(entry.action, None), blocked_actors)
 
     def _place_gossiped(self, action: ActionEnvelope, peer_id: str) -> tuple[str, Origin]:
         """Return the source and the origin under which the mempool schedules a peer's action."""
@@ -733,6 +774,7 @@ class GatewayRole:
         self.mempool.remove_block(action_ids)
         if skipped := self.deferred.note_block(action_ids, monotonic_ms()):
             self.metrics.count("agentworld_actions_deferred_total", skipped, outcome="committed")
+        has_applied_proposal = any(map(self._applies_proposal, bundle.batch.actions))
         self._update_governance_keys()
         self.verifier.committed(waiting=len(self.mempool))
         self.metrics.count("agentworld_blocks_committed_total")
@@ -741,9 +783,13 @@ class GatewayRole:
             self._own_actions.pop(action_id, None)
         self._waiters.release(action_ids)
         if bundle.block.height != self.ledger.start_height:
-            self._drop_stale(
-                {action.actor_id for action in bundle.batch.actions if self._may_invalidate_pending(action)}
-            )
+            actors = {action.actor_id for action in bundle.batch.actions if self._may_invalidate_pending(action)}
+            if has_applied_proposal:  # it may have changed the key of any agent
+                actors.update(entry.action.actor_id for entry in self.mempool)
+            self._drop_stale(actors)
+            if has_applied_proposal or any(action.action_kind == AGENT_REKEY for action in bundle.batch.actions):
+                self._key_change_height = bundle.block.height
+                self._admit_early_actions()
             return
         # The ledger has just started from a snapshot at this block. Pending actions may have been committed in earlier
         # blocks, whose receipts only other nodes have. Drop the stale actions, but do not report them as refused.
@@ -757,12 +803,15 @@ class GatewayRole:
         keys = usable_governance(directory, self.ledger.revocations.key_ids)
         self.mempool.set_governance_keys(frozenset(key.public_key for key in keys))
 
+    def _applies_proposal(self, action: ActionEnvelope) -> bool:
+        return action.action_kind == PROPOSAL_APPLY and action.public_key in self.mempool.governance_keys
+
     def _may_invalidate_pending(self, action: ActionEnvelope) -> bool:
         """Return whether a committed action may have invalidated pending actions of the same actor.
 
-        It may have used up their nonce or, if it is a registration, bound the actor to another key.
+        It may have used up their nonce or, if it is a registration or a key change, bound the actor to another key.
         """
-        if action.action_kind == AGENT_REGISTER:
+        if action.action_kind in (AGENT_REGISTER, AGENT_REKEY):
             return True
         lowest = self.mempool.lowest_nonce(action.actor_id, action.public_key)
         return lowest is not None and lowest <= action.nonce

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -33,9 +32,10 @@ from agentworld_core.membership.parties import (
     removal_changes,
 )
 from agentworld_core.messages import Directory, Genesis, Revocation
-from agentworld_core.signing import Ed25519Signer
+from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
 from agentworld_node.cli.formats import Output
+from agentworld_node.cli.governance.agent_keys import check_not_agent_key, is_public_key, parse_public_key
 from agentworld_node.cli.governance.card_files import load_card
 from agentworld_node.cli.governance.draft_files import draft_answer, unsigned_dir, write_draft, write_prepared_draft
 from agentworld_node.cli.governance.keys import latest_directory
@@ -68,15 +68,23 @@ async def revoke(
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Prepare the revocation of a key, as a file to be signed.
+    """Prepare the revocation of a validator's key or a governance key, as a file to be signed.
+
+    An agent's key is replaced instead, with an AgentKey resource or `agentworld proposal create`.
 
     Examples:
         agentworld governance prepare revoke KEY_ID --reason leaked --out revocation.cbor
     """
+    if is_public_key(key_id):
+        async with GatewayClient(gateway) as client:
+            await check_not_agent_key(client, key_id_of(bytes.fromhex(key_id)), field="KEY_ID")
+    check_key_id(key_id, field="KEY_ID")
+    async with GatewayClient(gateway) as client:
+        await check_not_agent_key(client, key_id, field="KEY_ID")
     latest = await latest_directory(gateway)
     statement = Revocation(
         world_id=latest.world_id,
-        key_id=check_key_id(key_id, field="KEY_ID"),
+        key_id=key_id,
         reason=decode_argument(reason, field="--reason"),
         revoked_at_ms=unix_ms(),
         requester_id="governance",
@@ -115,7 +123,7 @@ async def directory(
             raise InvalidField(
                 "is not a governance key", field="--remove-key", value=key_id, remedy="see `agentworld keys list`"
             )
-    added = [key_entry(_parse_public_key(text), 1) for text in add or ()]
+    added = [key_entry(parse_public_key(text, field="--add-key"), 1) for text in add or ()]
     changes = DirectoryChanges(
         governance=[*(key for key in latest.governance if key.key_id not in removed_ids), *added],
         governance_threshold=threshold,
@@ -284,6 +292,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             if isinstance(draft.document, Directory):
                 await client.publish_directory(draft.document)
             else:
+                await check_not_agent_key(client, draft.document.key_id, field=str(file[0]))
                 await client.publish_revocation(draft.document)
         return draft_answer(draft, file[0], "submitted")
     world_dir = world_dir_for_gateway(gateway)
@@ -297,6 +306,8 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
             raise InvalidField("has no signatures yet", field=str(file[0]), remedy=remedy)
         async with GatewayClient(gateway) as client:
+            if isinstance(draft.document, Revocation):
+                await check_not_agent_key(client, draft.document.key_id, field=str(file[0]))
             await client.offer_draft(draft.document)
         if world_dir is not None:
             # Nodes forget a draft after a minute, and without a quorum no supervisor or operator fetches it from them.
@@ -307,13 +318,6 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     if world_dir is None:
         return draft_answer(draft, stored_file, "merged", FAILED)
     return draft_answer(draft, stored_file, "waiting")
-
-
-def _parse_public_key(text: str) -> bytes:
-    if re.fullmatch("[0-9a-f]{64}", text) is None:
-        remedy = "pass the 64 hex digits that `agentworld keys show FILE` prints"
-        raise InvalidField("is not a public key", field="--add-key", value=text, remedy=remedy)
-    return bytes.fromhex(text)
 
 
 def _read_merged(files: Sequence[Path]) -> Draft:

@@ -1,4 +1,4 @@
-"""The ``agentworld proposal`` commands, which change the modules and settings of a running world.
+"""The ``agentworld proposal`` commands, which change the modules, settings and agents' keys of a running world.
 
 A proposal is created, shadowed (checked in a dry run), approved by a different agent, and applied. Each step is a
 signed action in the ledger.
@@ -23,7 +23,8 @@ from agentworld_client.governance import (
     read_record,
     subscription_warnings,
 )
-from agentworld_client.proposal_diff import changes_for_clients
+from agentworld_client.json_format import document as json_document
+from agentworld_client.proposal_diff import changes_for_clients, describe_key_changes
 from agentworld_client.util.input_files import decode_argument
 from agentworld_core.errors import InvalidField, Unauthorized, Unsupported
 from agentworld_core.manifests.fields import parse_quantity
@@ -34,6 +35,7 @@ from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, M
 from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, ProposalRecord
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
+from agentworld_node.cli.governance.agent_keys import with_binary_keys
 from agentworld_node.cli.governance.keys import latest_directory
 from agentworld_node.cli.governance.proposals import (
     open_governor,
@@ -63,10 +65,12 @@ async def create(
 ) -> Answer:
     """Create a proposal from a JSON file.
 
-    A proposal can register, upgrade, activate, deactivate and roll back modules, and patch the world's manifest.
+    A proposal can register, upgrade, activate, deactivate and roll back modules, and patch the world's manifest. It can
+    also replace the keys of agents, or ban them with null: {"agent_keys": {"ada": "PUBLIC_KEY", "eve": null}}.
     """
+    change_set = with_binary_keys(read_object(changes, "CHANGES.json"))
     async with open_governor(gateway, key, agent) as governor:
-        return proposed_answer({"proposal": await governor.propose(read_object(changes, "CHANGES.json"))}, key, gateway)
+        return proposed_answer({"proposal": await governor.propose(change_set)}, key, gateway)
 
 
 @command(proposal_app, "state-limit")
@@ -200,11 +204,12 @@ async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             ", ".join(
                 _signer_label(approval["approver"], approval["key_id"], parties) for approval in item["approvals"]
             ),
+            "\n".join(item["report"].get("changes", ["(no dry run yet)"])),
             item["reason"],
         ]
         for item in documents
     ]
-    columns = ["N", "State", "Author", "Approved by", "Reason"]
+    columns = ["N", "State", "Author", "Approved by", "Changes", "Reason"]
     return Answer({"proposals": documents}, lambda: print_rows(columns, rows, empty="there are no proposals"))
 
 
@@ -231,11 +236,15 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
         print_rows(["Approved by", "Key"], rows)
         if record["report"]:
             _print_report(record["report"])
+        else:
+            _print_changes(describe_key_changes(changes))
         if changes:
-            console.print_json(data=changes)
+            console.print_json(data=json_document(changes))
         _print_client_changes(for_clients)
 
-    return Answer({"proposal": number, **record, "changes": changes, "for_clients": for_clients}, print_text)
+    return Answer(
+        {"proposal": number, **record, "changes": json_document(changes), "for_clients": for_clients}, print_text
+    )
 
 
 def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
@@ -251,11 +260,13 @@ def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
 
 async def _state_answer(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
     """Return the command's result: the current state of a proposal, and the next step."""
-    record = await governor.proposal(number)
+    record, changes = await governor.proposal(number), await governor.changes(number)
     directory = await latest_directory(gateway)
 
     def print_text() -> None:
         console.print(f"proposal {number} is {record.state}")
+        for line in describe_key_changes(changes):
+            console.print(f"  it {line}", markup=False)
         _print_next_step(number, record, directory, key=key, gateway=gateway)
 
     return Answer({"proposal": number, "state": record.state}, print_text)
@@ -284,11 +295,15 @@ def _print_next_step(
 
 def _print_report(report: dict[str, Any]) -> None:
     print_pairs("Dry run", [(name, report[name]) for name in ("status", "manifest_hash")])
-    for line in report["changes"]:
-        console.print(f"  would change: {line}", markup=False)
+    _print_changes(report["changes"])
     print_warnings(report["warnings"])
     for item in report["errors"]:
         console.print(f"  error: {item['code']} {item['path']}: {item['message']}", markup=False)
+
+
+def _print_changes(lines: list[str]) -> None:
+    for line in lines:
+        console.print(f"  would change: {line}", markup=False)
 
 
 def _print_client_changes(lines: list[str]) -> None:

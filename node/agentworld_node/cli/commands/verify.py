@@ -42,6 +42,7 @@ async def verify(
 
     Only the genesis document is trusted; pin its hash with --genesis-hash. On failure, the command names the first
     invalid height with its object and field, and with --replay the first action whose result differs.
+    A replay also checks that each accepted action has its agent's key of that time, and lists the key changes.
 
     Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
     reached the height; 1 if the source cannot be read; 2 for a usage error.

@@ -16,6 +16,7 @@ from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_node.cli.app import Answer
+from agentworld_node.cli.governance.agent_keys import AGENT_KEY_ADVICE
 from agentworld_node.cli.governance.signing_prompt import print_risks
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, print_pairs
@@ -72,10 +73,15 @@ def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> An
         if draft.is_shared:
             next_step += f"\n{SAME_GENESIS_NOTE}"
 
+    if _revokes_unknown_key(draft):  # signing works offline, where nothing tells whether this is an agent's key
+        summary["warning"] = AGENT_KEY_ADVICE
+
     def print_text() -> None:
-        print_pairs("Governance", [item for item in summary.items() if item[0] != "missing"])
+        print_pairs("Governance", [item for item in summary.items() if item[0] not in ("missing", "warning")])
         if state == "prepared":
             _print_warnings(draft)
+        if "warning" in summary:
+            console.print(summary["warning"], markup=False)
         console.print(next_step, markup=False)
 
     return Answer(summary, print_text, exit_code=exit_code)
@@ -107,10 +113,16 @@ def unsigned_dir(world_dir: Path) -> Path:
     return world_dir.absolute() / UNSIGNED_DIR
 
 
+def _revokes_unknown_key(draft: Draft) -> bool:
+    """Return whether a draft revokes a key that the membership directory in its file does not list."""
+    if not isinstance(draft.document, Revocation):
+        return False
+    return draft.current is None or draft.document.key_id not in trusted_key_ids(draft.current)
+
+
 def _print_warnings(draft: Draft) -> None:
     """Print the risks of a proposed membership directory, or warn if a revocation names an unknown (mistyped) key."""
-    document, current = draft.document, draft.current
-    if isinstance(document, Directory):
-        print_risks(document)
-    if isinstance(document, Revocation) and current is not None and document.key_id not in trusted_key_ids(current):
+    if isinstance(draft.document, Directory):
+        print_risks(draft.document)
+    if _revokes_unknown_key(draft):
         console.print("The world has no trusted key with this ID. Run `agentworld keys list` to see the trusted keys.")

@@ -114,7 +114,7 @@ def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
 def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | None) -> None:
     """Print the effect of a revocation and the owner of the key, or warn that the owner cannot be verified."""
     key_id = revocation.key_id
-    _print("Once the key is revoked, all nodes reject anything that it signs. A revocation cannot be undone.")
+    _print("Once the key is revoked, it no longer counts as a validator or governance key. This cannot be undone.")
     if own is not None and key_id in trusted_key_ids(own):
         purpose = "a governance key" if any(key.key_id == key_id for key in own.governance) else "a validator key"
         owner, claimed = draft.names.get(key_id), draft.claimed_names.get(key_id)

@@ -18,10 +18,14 @@ from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import BlockBundle, Blocks, Genesis, WorldHeadAnnounce
+from agentworld_core.world import agent_keys
+from agentworld_core.world.kernel import StepRun
+from agentworld_node.cli.verification import print_verification_report
 from tests.unit.client.scripted import ScriptedGateway, refusal, scripted
 from tests.unit.core.ledger.chains import (
     PARAMETERS,
     Chain,
+    commit_agent_keys,
     make_certificate,
     make_genesis,
     make_head,
@@ -29,7 +33,7 @@ from tests.unit.core.ledger.chains import (
     with_fields,
 )
 from tests.unit.core.membership.worlds import successor
-from tests.unit.core.world.agents import action, register
+from tests.unit.core.world.agents import action, register, rekey, signer
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
@@ -80,6 +84,55 @@ async def verify(
         assert isinstance(gateway, ScriptedGateway)
         verifier = Verifier(await client.genesis(), replay=True, store=BundleStore(store), trusted_genesis=trusted)
         return await verifier.verify(client, up_to=up_to)
+
+
+async def test_a_replay_lists_the_key_changes_with_their_heights_and_authors(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    made = Chain()
+    made.commit(register("ada"), register("eve"))
+    made.commit(rekey("ada", "ada-2"))
+    commit_agent_keys(made, {"eve": None})
+    report = await verify(World(made), tmp_path)
+    old, new, governance = signer("ada"), signer("ada-2"), made.genesis.directory.governance[0].key_id
+    own, ban = report.as_dict()["key_changes"]
+    assert own == {
+        "height": 2, "action_id": rekey("ada", "ada-2").action_id, "agent_id": "ada", "by": "agent",
+        "old": old.public_key.hex(), "new": new.public_key.hex(), "proposal": None, "signed_by": [old.key_id],
+    }
+    assert (ban["new"], ban["by"], ban["proposal"]) == (None, "governance", 1)
+    print_verification_report(report, pinned=False)
+    assert " ".join(capsys.readouterr().out.split()).endswith(
+        f"height 2: ada has the key {new.key_id}, by its own key {old.key_id} "
+        f"height 3: eve is banned, by proposal 1 of the governance keys {governance}"
+    )
+    assert Verifier(made.genesis).report().key_changes is None
+
+
+@pytest.mark.parametrize("forgery", ["old key accepted", "change without proof", "change without signature"])
+async def test_a_replay_rejects_a_forged_history_of_keys_that_all_validators_have_signed(
+    tmp_path: Path, forgery: str
+) -> None:
+    made = Chain()
+    made.commit(register("ada"))
+    made.commit(rekey("ada", "ada-2"))
+    theft = rekey("ada", "eve", 0, key="ada-2")
+    with pytest.MonkeyPatch.context() as patch:
+        if forgery == "old key accepted":
+            patch.setattr(
+                StepRun, "_execute", lambda run, act: [run._build_event(act, act.action_kind, {"to": [1, 1]})]
+            )
+            made.commit(action("ada", "agent.move", {"to": [1, 1]}, 2))
+        elif forgery == "change without proof":
+            patch.setattr(agent_keys, "verify_bytes", lambda *_: True)
+            payload = {"public_key": signer("eve").public_key, "proof": bytes(64)}
+            made.commit(action("ada", "agent.rekey", payload, 0, key="ada-2"))
+        else:
+            made.commit(dataclasses.replace(theft, signature=bytes(64)))
+    assert made.executions[-1].receipts[0].ok
+    with pytest.raises(VerificationFailed) as raised:
+        await verify(World(made), tmp_path)
+    assert raised.value.height == 3
 
 
 async def test_valid_world_replays_to_its_state_root(chain: Chain, tmp_path: Path) -> None:

@@ -25,7 +25,9 @@ from agentworld_core.messages import (
 )
 from agentworld_core.ordering.mempool import batch_id_of
 from agentworld_core.signing import add_signature, sign
+from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.modules.state_records import read_manifest
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.membership.worlds import WORLD, first_directory, signer
 
@@ -186,6 +188,25 @@ class Chain:
         self.executions.append(execution)
         self.blobs.update(execution.blobs)
         return execution
+
+
+def commit_agent_keys(chain: Chain, assignments: dict[str, bytes | None]) -> None:
+    """Commit one block with all steps of the chain's first proposal."""
+    created = {"base": read_manifest(chain.state.tree).hash, "changes": {"agent_keys": assignments}}
+    steps = [
+        ("author", "agent.register", {"position": [0, 0]}),
+        ("second", "agent.register", {"position": [0, 0]}),
+        ("author", "proposal.create", created),
+        ("author", "proposal.shadow", {"proposal": 1}),
+        ("second", "proposal.approve", {"proposal": 1}),
+        ("author", "proposal.apply", {"proposal": 1}),
+    ]
+    drafts = [
+        make_action(world_id=WORLD, actor_id=actor, kind=kind, payload=payload, nonce=nonce, timestamp_ms=1_000)
+        for nonce, (actor, kind, payload) in enumerate(steps)
+    ]
+    execution = chain.commit(*[sign_action(draft, signer("gov")) for draft in drafts])
+    assert all(receipt.ok for receipt in execution.receipts), execution.receipts
 
 
 def with_fields(bundle: BlockBundle, part: str, **fields: object) -> BlockBundle:

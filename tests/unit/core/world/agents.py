@@ -10,6 +10,7 @@ from agentworld_core.messages import ActionEnvelope, Receipt, WorldEvent
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world import actions
 from agentworld_core.world.actions import make_action, sign_action
+from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
 from agentworld_core.world.kernel import StepInput, StepResult, step
 from agentworld_core.world.state import BeatRecord, Meta, RulesRecord, StateDraft
 from agentworld_core.world.tree import Tree
@@ -30,6 +31,12 @@ def action(
         world_id=world, actor_id=actor, kind=kind, payload=payload, nonce=nonce, timestamp_ms=1_000 + nonce
     )
     return sign_action(draft, signer(key or actor))
+
+
+def rekey(actor: str, new: str, nonce: int = 1, *, key: str = "") -> ActionEnvelope:
+    """Return a signed ``agent.rekey`` action that gives the actor the key with the name ``new``."""
+    payload = rekey_payload(WORLD, actor, old_public_key=signer(key or actor).public_key, new_signer=signer(new))
+    return action(actor, AGENT_REKEY, payload, nonce, key=key)
 
 
 def register(actor: str, nonce: int = 0, *, at: tuple[int, int] = (0, 0), key: str = "") -> ActionEnvelope:

@@ -22,18 +22,19 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope, Actions, Receipt
+from agentworld_core.ordering.deferred import GossipedAction
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
-from agentworld_node.gateway import deduplicator, gossip_queue
+from agentworld_node.gateway import deduplicator, gossip_queue, key_changes
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.gateway import Accepted
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from tests.memory_network import MemoryNetwork
-from tests.unit.core.ledger.chains import Chain
-from tests.unit.core.world.agents import action, register
+from tests.unit.core.ledger.chains import Chain, commit_agent_keys
+from tests.unit.core.world.agents import action, register, rekey, signer
 from tests.unit.node.rig import Rig, rig
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
@@ -68,6 +69,79 @@ class HeldCheck:
         self.turns.append(len(actions))
         await self.go_on.wait()
         return await self._check(actions, *given, **options)
+
+
+@pytest.fixture(params=["agent", "governance"])
+def key_change(request: pytest.FixtureRequest) -> Chain:
+    """A chain in which ada registers in block 1, and gets the key ``ada-2`` in block 2."""
+    chain = Chain()
+    chain.commit(register("ada"))
+    if request.param == "agent":
+        chain.commit(rekey("ada", "ada-2"))
+    else:
+        commit_agent_keys(chain, {"ada": signer("ada-2").public_key})
+    return chain
+
+
+class TestKeyChanges:
+    OLD = action("ada", "agent.move", {"to": [1, 1]}, 2)
+    NEW = tuple(action("ada", "agent.move", {"to": [1, 1]}, nonce, key="ada-2") for nonce in range(2))
+
+    async def test_pending_actions_of_the_old_key_are_dropped(self, tmp_path: Path, key_change: Chain) -> None:
+        async with rig(tmp_path, key_change) as it:
+            gateway = it.gateway()
+            await it.apply(key_change.bundles[0])
+            assert isinstance((await gateway.submit([self.OLD]))[0], Accepted)
+            await it.apply(key_change.bundles[1])
+            with pytest.raises(Unauthorized, match="has been replaced"):
+                await gateway.receipt(self.OLD.action_id)
+            assert len(it.mempool) == 0
+
+    async def test_a_change_during_the_verification_decides_between_the_keys(
+        self, tmp_path: Path, key_change: Chain
+    ) -> None:
+        async with rig(tmp_path, key_change) as it:
+            gateway = it.gateway()
+            await it.apply(key_change.bundles[0])
+            held = HeldCheck(it)
+            submitting = asyncio.create_task(gateway.submit([self.OLD, self.NEW[0]]))
+            await eventually(lambda: held.turns)
+            await it.apply(key_change.bundles[1])
+            held.go_on.set()
+            assert [type(result) for result in await submitting] == [Unauthorized, Accepted]
+
+    async def test_a_lagging_node_keeps_the_gossip_of_the_new_key_in_order(
+        self, tmp_path: Path, key_change: Chain
+    ) -> None:
+        async with rig(tmp_path, key_change) as it:
+            gateway = it.gateway()
+            await it.apply(key_change.bundles[0])
+            stranger = action("ada", "agent.move", {"to": [1, 1]}, 0, key="eve")
+            await gateway._process_gossip([("peer", encode(Actions((stranger, self.NEW[0]))))])
+            assert len(it.mempool) == 0
+            await it.apply(key_change.bundles[1])
+            await gateway._process_gossip([("peer", encode(Actions(self.NEW[1:])))])
+            assert tuple(entry.action for entry in it.mempool) == self.NEW
+
+    async def test_the_new_key_may_retry_while_its_change_is_pending(self, tmp_path: Path) -> None:
+        chain = Chain()
+        chain.commit(register("ada"))
+        async with rig(tmp_path, chain) as it:
+            gateway = it.gateway()
+            await it.apply(*chain.bundles)
+            stranger = action("ada", "agent.move", {"to": [1, 1]}, 0, key="eve")
+            results = await gateway.submit([rekey("ada", "ada-2"), self.NEW[0], stranger])
+            assert [type(result) for result in results] == [Accepted, Busy, Unauthorized]
+
+    def test_actions_with_unknown_keys_are_bounded_in_number_size_and_age(self) -> None:
+        early = key_changes.EarlyActions()
+        large = dataclasses.replace(self.OLD, payload_cbor=bytes(key_changes.MAX_EARLY_BYTES // 2))
+        for envelope, kept in ((self.OLD, key_changes.MAX_EARLY_ACTIONS), (large, 2)):
+            for number in range(kept + 1):
+                early.add(GossipedAction(envelope, "peer", number, 0))
+            assert [entry.message for entry in early.take(0)] == [*range(1, kept + 1)]
+        early.add(GossipedAction(self.OLD, "peer", 0, 0))
+        assert early.take(key_changes.MAX_EARLY_AGE_MS + 1) == []
 
 
 class TestGossip:

@@ -327,7 +327,7 @@ def test_lifting_a_ban_stops_the_deletion_of_objects(monkeypatch):
 
 def test_key_changes_and_bans_work_in_a_full_state_but_cannot_grow_it_without_bound():
     world = world_with("ada", "k0")
-    world.decide({"patch": [{"set": ["max_state_bytes"], "value": MIN_STATE_LIMIT}]})
+    world.decide({"patch": [{"set": {"path": ["max_state_bytes"], "value": MIN_STATE_LIMIT}}]})
     assert create_objects(world, "k0", [f"o{n}" for n in range(70)], data="x" * 1000)[-1] == "state_full"
     codes = world.codes(*[rekey(world, "k0", f"k{n + 1}", old=f"k{n}") for n in range(60)])
     assert 20 < codes.index("state_full") < 60

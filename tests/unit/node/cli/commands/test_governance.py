@@ -14,6 +14,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_client.agent import connect
 from agentworld_client.keys import save
 from agentworld_node.cli.app import FAILED, app
 from agentworld_node.cli.commands import proposal as governance
@@ -84,6 +85,24 @@ async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(
     assert (await answer("submit", "leaked.cbor"))["state"] == "submitted"
     async with world.nodes["v0"].client() as client:
         assert [item.key_id for item in (await client.revocations()).statements] == [LEAKED]
+
+
+@pytest.mark.slow
+async def test_no_command_revokes_the_key_of_an_agent_without_naming_the_right_way(world: MemoryWorld) -> None:
+    key = signer("ada")
+    await answer("prepare", "revoke", key.key_id, "--out", "ada.cbor")
+    async with connect(world.nodes["v0"].url, key=key, agent="ada") as ada:
+        await ada.register()
+    assert "AgentKey" in (await answer("sign", "ada.cbor", "--key", "gov.pem"))["warning"]
+    for words in (
+        ("prepare", "revoke", key.key_id),
+        ("prepare", "revoke", key.public_key.hex()),
+        ("submit", "ada.cbor"),
+    ):
+        refused = await run(*words)
+        text = " ".join(refused.output.split())
+        assert (refused.exit_code, "of the agent ada" in text, "AgentKey" in text) == (FAILED, True, True), text
+    assert not world.nodes["v0"].node.ledger.revocations.key_ids
 
 
 async def test_file_signed_inside_a_world_directory_needs_no_submit(

@@ -17,6 +17,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
+from agentworld_core.world.agent_keys import is_banned, read_registration
 from agentworld_core.world.modules.capacity import state_limit
 from agentworld_node import module_files
 from agentworld_node.cli import local_worlds
@@ -28,6 +29,7 @@ from agentworld_sandbox import WasmSandbox
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, lines, material
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import MemoryWorld
+from tests.waiting import eventually
 
 __all__ = ["ada", "background", "material", "proposal"]  # imported for the fixtures and to register commands
 
@@ -307,3 +309,24 @@ def test_unknown_module_or_proposal_is_not_found(node: Node, words: tuple[str, .
     result = invoke(*words)
     assert result.exit_code == FAILED
     assert "not_found" in result.stderr
+
+
+@pytest.mark.slow
+def test_a_proposal_assigns_a_key_and_bans_an_agent_whose_objects_vanish_in_an_idle_world(
+    node: Node, gov: tuple[str, str], background: Background, tmp_path: Path
+) -> None:
+    save(signer("eve"), tmp_path / "eve.pem")
+    for kind, payload in (("agent.register", {"position": [0, 0]}), ("object.create", {"object_id": "a", "data": 1})):
+        done("submit", "--key", tmp_path / "eve.pem", "--agent", "eve", kind, json.dumps(payload))
+    key, file = signer("new").public_key, tmp_path / "changes.json"
+    file.write_text(json.dumps({"agent_keys": {"ada": signer("new").key_id}}))
+    assert "changes.agent_keys.ada: is not a public key" in invoke("proposal", "create", file, *gov).output
+    file.write_text(json.dumps({"agent_keys": {"ada": key.hex(), "eve": None}}))
+    done("proposal", "create", file, *gov)
+    assert done("proposal", "show", 1)["changes"] == json.loads(file.read_text())
+    for words in (("show", 1), ("dry-run", 1, *gov), ("list",), ("approve", 1, "--agent", "second", *gov)):
+        assert "bans the agent" in " ".join(invoke("proposal", *words).output.split()), words
+    done("proposal", "apply", 1, *gov)
+    background.do(eventually(lambda: node.ledger.chain.tree.get(b"object/a") is None))
+    tree = node.ledger.chain.tree
+    assert (read_registration(tree, "ada").public_key, is_banned(tree, "eve")) == (key, True)
