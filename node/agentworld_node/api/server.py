@@ -48,9 +48,10 @@ from agentworld_core.messages import (
 )
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
-from agentworld_core.signing import unsigned_id
-from agentworld_core.world.agent_keys import is_banned
+from agentworld_core.signing import key_id_of, unsigned_id
+from agentworld_core.world.agent_keys import WRONG_KEY, is_banned
 from agentworld_core.world.modules.module_table import last_beat
+from agentworld_core.world.state import NonceWindow
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.service import AlertService
 from agentworld_node.alerts.sinks import alert_to_json
@@ -279,25 +280,35 @@ async def _resolve_used_nonce(node: Node, action: ActionEnvelope, result: Submit
 
     The action may be in an old block that this node does not have. If it is found there, return its receipt as a
     duplicate. The client would otherwise assume that another program used the nonce, and would repeat the action under
-    a new one.
+    a new one. The same holds for a replaced key that has used the nonce, because the client would use its new key.
 
     Return Busy if the lookup cannot run now, and ReceiptPruned if the action may be in a pruned block. Otherwise return
     ``result`` unchanged.
     """
+    if not _may_have_been_executed(node, action, result):
+        return result
     try:
-        old_receipt = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
+        old_receipt = await node.history.receipt(action.action_id)
     except Busy as error:
         log.debug("failed to look up action %s: %s", action.action_id, error)  # not for players: it can name hashes
         return Busy("cannot determine yet whether an older block contains the action", remedy="submit it again")
     if old_receipt is not None:
         return Accepted(old_receipt, duplicate=True)
     prunes = node.settings_file.content.storage.prune_to_bucket or node.pruned.height > 0
-    if prunes and type(result) is NonceUsed:
+    if prunes and not isinstance(result, ReceiptPruned):
         # Clients sign an action again after nonce_used, which would repeat one that is in a pruned block.
         message = "is already used, by another action or by this one in a pruned block"
         remedy = "sign the action again only if you have not sent it before; otherwise check the state or the events"
         return ReceiptPruned(message, field="nonce", value=action.nonce, remedy=remedy)
     return result
+
+
+def _may_have_been_executed(node: Node, action: ActionEnvelope, result: SubmitResult) -> bool:
+    """Return whether an action was refused, and its key has used its nonce."""
+    if isinstance(result, AgentWorldError) and result.reason == WRONG_KEY:
+        used = NonceWindow.read(node.ledger.chain.tree, action.actor_id, key_id_of(action.public_key))
+        return used is not None and not used.usable(action.nonce)
+    return isinstance(result, NonceUsed)
 
 
 def _decode_actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope], bool]:

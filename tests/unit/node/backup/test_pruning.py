@@ -14,9 +14,11 @@ import pytest
 from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.agent import ConnectedAgent
 from agentworld_client.bucket import layout, source
 from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
 from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.keys import generate
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
@@ -400,11 +402,17 @@ async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: Prunin
 
 
 @pytest.mark.slow
-async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
+@pytest.mark.parametrize("replaces_key", [False, True])
+async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(
+    unpruned: PruningWorld, replaces_key: bool
+) -> None:
     # The move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
     (mover,), (registration,) = registrations(1, prefix="mover")
     move = mover.act("agent.move", {"to": [7, 7]})
     await unpruned.world.commit("v0", [registration, move])
+    if replaces_key:  # after a plain wrong_key, the client would sign the move with the new key
+        async with unpruned.validator.client() as client:
+            await ConnectedAgent(client, mover).rekey(generate())
     unpruned.configure()
     await unpruned.grow(16)
     await unpruned.pruned_through(12)
