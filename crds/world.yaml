@@ -6323,6 +6323,18 @@ spec:
                           type: string
                           maxLength: 40
                           format: date-time
+                  players:
+                    description: Player tokens. Not set without spec.gateway.access.players.
+                    type: object
+                    properties:
+                      ticketSecretName:
+                        description: Secret with the key that signs tickets.
+                        type: string
+                        maxLength: 253
+                      issuer:
+                        description: Issuer whose tokens are accepted besides tickets.
+                        type: string
+                        maxLength: 512
                   certificate:
                     description: Certificate that is served. Not set without spec.gateway.tls.
                     type: object

@@ -4,8 +4,9 @@ An action costs one credit. The action of a player costs one credit for each sta
 if it is refused. An action is admitted while one credit is left, and the rest of its cost becomes a debt. The largest
 action can therefore be sent under the lowest limit.
 
-An agent with a player token waits for its next credit instead of being refused. Its concurrent requests thus keep their
-order. If they were retried, a later nonce could overtake an earlier one, whose action would then be refused for good.
+An agent with a player token can borrow the first credit of a request. The action is then submitted at once, but the
+response is delayed until the credit is paid, which slows the client down. If its concurrent requests were refused or
+held back instead, a later nonce could overtake an earlier one, whose action would then be refused for good.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ CREDIT_BYTES = 1024
 BODY_CREDIT_BYTES = 64 * 1024
 """A player also pays one credit for this many bytes of a request's body, which the node must decode in any case."""
 MAX_DELAY_MS = 8000
-"""The longest time that an agent waits for a credit. By default, it covers the 64 requests of a Python client."""
+"""The time for which an agent can borrow credits. By default, it covers the 64 requests of a Python client."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Admission:
     """The leading actions of a request that fit within the limit, and an error for each of the others.
 
-    The caller must wait for ``delay_ms`` before it submits the actions.
+    The caller must delay its response by ``delay_ms``.
     """
 
     actions: Sequence[ActionEnvelope]

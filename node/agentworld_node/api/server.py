@@ -212,6 +212,9 @@ async def submit(request: web.Request) -> web.Response:
     else:
         results = await _submit_actions(node, admission.actions, source)
     results += admission.refusals
+    if admission.delay_ms:
+        async with connection.while_connected():
+            await asyncio.sleep(admission.delay_ms / 1000)
     if wait == "committed":
         async with connection.while_connected():
             results = await node.gateway.wait_committed(results, seconds=timeout)
@@ -253,9 +256,6 @@ async def _receive_actions(request: web.Request, media_type: str) -> tuple[Admis
         admission = rate_limiter.admit(share, actions)
     finally:
         rate_limiter.charge_body(share, body_bytes)
-    if admission.delay_ms:
-        async with connection.while_connected():
-            await asyncio.sleep(admission.delay_ms / 1000)
     return admission, is_list
 
 

@@ -15,14 +15,14 @@ import asyncio
 import enum
 import re
 from collections import Counter
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, StateFull
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.ordering.mempool import RETRY_AFTER_MS
+from agentworld_core.ordering.mempool import RETRY_AFTER_MS, Mempool
 from agentworld_core.world.actions import AGENT_REGISTER, MESSAGE_SEND, OBJECT_CREATE, OBJECT_UPDATE, SEAL_PREFIX
 from agentworld_core.world.agent_keys import AGENT_REKEY
 from agentworld_core.world.modules.capacity import DEFAULT_STATE_LIMIT, record_size, state_limit, state_size
@@ -138,9 +138,9 @@ def _owner_of(data: Data, record: bytes) -> str:
 
 
 class StateRoom:
-    """The claims of the players' actions that this gateway has admitted. ``mempool`` has the ids of pending actions."""
+    """The claims of the players' actions that this gateway has admitted."""
 
-    def __init__(self, mempool: Container[str]):
+    def __init__(self, mempool: Mempool):
         self.holdings = Holdings()
         self._mempool = mempool
         self._claims: dict[str, tuple[Claim, int]] = {}

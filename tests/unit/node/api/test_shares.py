@@ -250,11 +250,23 @@ class TestRateLimit:
         clock[0] += 64_000
         assert self.admit(limiter, SHARED, [65_000]).actions
 
-    def test_an_agent_waits_for_its_credits_in_order_and_is_refused_only_far_ahead(self) -> None:
+    def test_an_agent_borrows_credits_for_eight_seconds_and_its_responses_are_delayed(self) -> None:
         limiter, ada = ClientRateLimiter(RateLimit(per_second=1, burst=2), Metrics()), ticket_holder("ada")
         assert [self.admit(limiter, ada, [1]).delay_ms for _ in range(10)] == [0, *range(0, 9000, 1000)]
         with pytest.raises(rate_limits.RateLimited, match="the agent ada"):
             self.admit(limiter, ada, [1])
+
+    async def test_an_action_with_a_borrowed_credit_is_not_held_back(self, alone: MemoryWorld) -> None:
+        (node,) = await alone.start("g0", rate_limit_per_second=1)
+        ada = agent("ada")
+        actions = [register(ada), *(ada.act("agent.move", {"to": [step, 0]}) for step in range(8))]
+        await outcomes(node, "ada", actions[:1], "pooled")
+        requests = [asyncio.create_task(outcomes(node, "ada", [action], "pooled")) for action in actions[1:]]
+        await eventually(lambda: len(node.node.mempool) == len(actions))
+        assert not all(request.done() for request in requests)
+        for request in requests:
+            request.cancel()
+        await asyncio.wait(requests)
 
     async def test_a_large_body_costs_credits_even_if_it_is_malformed(self, alone: MemoryWorld) -> None:
         (node,) = await alone.start("g0", rate_limit_per_second=1, rate_limit_burst=4)
