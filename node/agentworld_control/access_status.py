@@ -20,7 +20,7 @@ from agentworld_core.manifests.world_spec import WorldSpec
 FAULT_REASONS = (
     reasons.IMAGE_TOO_OLD,
     reasons.TOKEN_UNUSABLE,
-    "IssuerUnavailable",
+    reasons.ISSUER_UNAVAILABLE,
     reasons.CERTIFICATE_UNUSABLE,
     reasons.CERTIFICATE_NOT_YET_VALID,
     reasons.CERTIFICATE_EXPIRED,
@@ -123,7 +123,7 @@ def _check_applied(
             f"{listing(failing)} cannot fetch the signing keys of spec.gateway.access.players.issuer:"
             f" {issuer_problems[failing[0]]:.500}. Check that URL, and that the nodes can reach it"
         )
-        return false(kind, "IssuerUnavailable", "; ".join([problem, *waits]))
+        return false(kind, reasons.ISSUER_UNAVAILABLE, "; ".join([problem, *waits]))
     if waits:
         return false(kind, reasons.ACCESS_PENDING, "; ".join(waits))
     if silent:

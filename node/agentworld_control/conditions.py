@@ -545,6 +545,12 @@ ACCESS_PENDING = "AccessPending"
 #: Event: Warning.
 TOKEN_UNUSABLE = "TokenUnusable"  # noqa: S105 - a reason, not a secret
 
+#: Some nodes cannot fetch the signing keys of `spec.gateway.access.players.issuer`. They keep the last keys for 24
+#: hours, and answer other tokens of that issuer with 503. Tickets still work.
+#: Action: Correct the issuer's URL, `spec.trust.caBundle` or the network, or wait until the issuer is back.
+#: Event: Warning.
+ISSUER_UNAVAILABLE = "IssuerUnavailable"
+
 #: The image of some nodes is from a release without TLS and access control.
 #: Action: Set a newer image, or remove `spec.image`.
 #: Event: Warning.

@@ -164,6 +164,10 @@ class KubernetesApi:
         query = [("container", container), ("limitBytes", str(limit))]
         return await self._send("GET", KINDS["Pod"].path(namespace, pod, "log"), query=query)
 
+    async def read_path(self, path: str) -> bytes:
+        """Return the content at a path that is not a resource, whatever its media type."""
+        return await self._send("GET", path, accept="*/*")
+
     async def _request(self, method: str, path: str, **options: Any) -> Object:
         """Send one request with the options of ``_send``, and return the parsed JSON response."""
         parsed = json.loads(await self._send(method, path, **options))
@@ -177,10 +181,11 @@ class KubernetesApi:
         body: dict[str, Any] | None = None,
         query: list[tuple[str, str]] | None = None,
         content_type: str = _JSON,
+        accept: str = _JSON,
     ) -> bytes:
         """Send one request and return the response body. Raise KubernetesError on any failure or timeout."""
         self.requests[method] += 1
-        headers = {"Accept": _JSON, "Content-Type": content_type}
+        headers = {"Accept": accept, "Content-Type": content_type}
         try:
             request = await self.connection.param_serialize(
                 method, path, query_params=query or [], header_params=headers, body=body, auth_settings=["BearerToken"]

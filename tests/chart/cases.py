@@ -448,6 +448,13 @@ def peers(*items: Any, **others: Any) -> dict[str, Any]:
     return world("gateway.networkPolicyPeers", list(items), **others)
 
 
+ISSUER = {"issuer": "https://login.example.com/", "audience": "aurora", "claims": {"groups": "players"}}
+
+
+def players(fields: dict[str, Any], **access: Any) -> dict[str, Any]:
+    return world("gateway.access", {"players": fields, **access}, network={"peers": "Members"})
+
+
 def token(**fields: Any) -> dict[str, Any]:
     return world("gateway.access.tokens", [{"name": "team", "role": "Read", **fields}])
 
@@ -493,6 +500,17 @@ EXPOSURE = [
     Case("players beside anonymous readers",
          world("gateway.access", {"anonymous": "Read", "tokens": [{"name": "team", "role": "Player"}]},
                network={"peers": "Members"}), Rule("self.anonymous in")),
+    Case("tickets", players({})),
+    Case("tickets in an open network", world("gateway.access.players", {}), Rule("anonymous != 'Player'")),
+    Case("tickets beside anonymous players", players({}, anonymous="Player"), Rule("self.anonymous == 'None'")),
+    Case("tickets beside a shared token", players({}, tokens=[{"name": "all", "role": "Player"}]),
+         Rule("!(has(self.players)")),
+    Case("an issuer", players(ISSUER)),
+    Case("an issuer on loopback", players(ISSUER | {"issuer": "http://localhost:8180/realms/games"})),
+    Case("an issuer without TLS", players(ISSUER | {"issuer": "http://localhost.example.com"}),
+         format_of("spec.gateway.access.players.issuer")),
+    Case("an issuer without claims", players(ISSUER | {"claims": {}}), Rule("has(self.issuer) ==")),
+    Case("an audience without an issuer", players({"audience": "aurora"}), Rule("has(self.issuer) ==")),
 ]  # fmt: skip
 
 CASES = [*WORLDS_ACCEPTED, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *MODULES, *AGENT_KEYS, *FORMATS, *POD_INPUTS, *EXPOSURE]

@@ -60,7 +60,10 @@ class Vault(RunningWorld):
 
     def set_tokens(self, *, generation: int, overlap: str = "1h") -> None:
         team = {"name": "team", "role": "Submit", "generation": generation, "overlap": overlap}
-        gateway = {"tls": {"secretRef": {"name": "vault-tls"}}, "access": {"tokens": [*TOKENS, team]}}
+        issuer = json.loads(self.namespace.kubectl("get", "--raw", "/.well-known/openid-configuration"))["issuer"]
+        players = {"issuer": issuer, "audience": "vault", "claims": {"kubernetes.io.namespace": self.namespace.name}}
+        access = {"tokens": [*TOKENS, team], "players": players}
+        gateway = {"tls": {"secretRef": {"name": "vault-tls"}}, "access": access}
         self.namespace.patch("aw", "vault", {"gateway": gateway, "network": {"peers": "Members"}})
 
     def wait_applied(self) -> float:
@@ -170,9 +173,16 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     assert_each_once(vault.url, [*patient.committed, *strict.committed], token=BOT, ca_file=vault.ca_file)
 
     assert "vault-3" in vault.plugin("status", "vault")
+    (ticket,) = json.loads(vault.plugin("share", "vault", "--player=ada", f"--public={vault.url}", "-ojson"))["tickets"]
+    account_token = namespace.kubectl("create", "token", "default", "--audience=vault").strip()
+    assert [vault.status_code(token, "/v1/player/world") for token in (ticket["token"], account_token)] == [200, 200]
+    ticket_key = namespace.read_secret("vault-tickets", "key")
+    namespace.kubectl("delete", "secret", "vault-tickets")
+    vault.wait("the ticket is revoked", lambda: vault.status_code(ticket["token"], "/v1/player/world") == 401)
     vault.wait_reasons("AccessUpdated")
     text = vault.public_text()
     secrets = [BOT, AUDITOR, old_token, new_token, vault.namespace.read_secret("vault-internal", "key")]
+    secrets += [ticket["token"], account_token, ticket_key]
     assert not [secret for secret in secrets if secret in text or token_digest(secret) in text]
     assert "PRIVATE KEY" not in text
     with capsys.disabled():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import json
 import secrets
 import shutil
@@ -21,10 +22,13 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from yarl import URL
 
+from agentworld_core.access import PlayerRules
+from agentworld_core.player_claims import provider_agent_id
 from tests.bench.processes import free_ports
 from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions
 from tests.chart.api_server import running
+from tests.integration.node.protected_node import ProtectedNode
 from tests.waiting import wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "sso"
@@ -86,9 +90,21 @@ async def provider() -> AsyncIterator[Provider]:
 
 @pytest.fixture
 async def proxy(world: Validators, provider: Provider, tmp_path: Path) -> AsyncIterator[str]:
-    """The URL of a running oauth2-proxy."""
+    """The URL of a running oauth2-proxy that adds the world's token."""
+    gateway = {
+        "AGENTWORLD_GATEWAY": world.urls[0],
+        "SSL_CERT_FILE": str(world.material.folder / "ca.crt"),
+        "GATEWAY_AUTHORIZATION": f"Bearer {world.credentials.token}",
+    }
+    async with run_proxy(provider, EXAMPLE / "oauth2-proxy.yaml", tmp_path / "proxy.log", gateway) as url:
+        yield url
+    assert world.credentials.token not in (tmp_path / "proxy.log").read_text()
+
+
+@contextlib.asynccontextmanager
+async def run_proxy(provider: Provider, settings: Path, log: Path, variables: dict[str, str]) -> AsyncIterator[str]:
     (port,) = free_ports(1)
-    address, log = f"127.0.0.1:{port}", tmp_path / "proxy.log"
+    address = f"127.0.0.1:{port}"
     environment = {
         "LISTEN_ADDRESS": address,
         "OIDC_ISSUER_URL": provider.url,
@@ -97,11 +113,9 @@ async def proxy(world: Validators, provider: Provider, tmp_path: Path) -> AsyncI
         "OAUTH2_PROXY_REDIRECT_URL": f"http://{address}/oauth2/callback",
         "OAUTH2_PROXY_COOKIE_SECRET": secrets.token_hex(16),
         "OAUTH2_PROXY_COOKIE_SECURE": "false",  # no Ingress adds TLS in this test
-        "AGENTWORLD_GATEWAY": world.urls[0],
-        "SSL_CERT_FILE": str(world.material.folder / "ca.crt"),
-        "GATEWAY_AUTHORIZATION": f"Bearer {world.credentials.token}",
+        **variables,
     }
-    command = [PROGRAM, f"--alpha-config={EXAMPLE}/oauth2-proxy.yaml", f"--config={EXAMPLE}/oauth2-proxy.cfg"]
+    command = [PROGRAM, f"--alpha-config={settings}", f"--config={EXAMPLE}/oauth2-proxy.cfg"]
     with running(command, log, environment) as process:
 
         def is_listening() -> bool:
@@ -111,7 +125,6 @@ async def proxy(world: Validators, provider: Provider, tmp_path: Path) -> AsyncI
 
         await asyncio.to_thread(wait_until, is_listening, "oauth2-proxy listens")
         yield f"http://{address}"
-    assert world.credentials.token not in log.read_text()
 
 
 @pytest.fixture
@@ -151,3 +164,26 @@ async def test_a_user_of_another_domain_is_refused(
     provider.email = "eve@example.org"
     assert await status_of(browser, f"{proxy}/openapi.json") == 403
     assert await status_of(browser, f"{proxy}/v1/status") == 401
+
+
+async def test_a_forwarded_id_token_gives_each_user_an_agent(
+    provider: Provider, browser: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    forwarding = '- claimSource: {claim: id_token, prefix: "Bearer "}'
+    assert forwarding in (EXAMPLE.parents[1] / "docs/operations/exposing-a-world.md").read_text()
+    settings = tmp_path / "proxy.yaml"
+    *lines, last = (EXAMPLE / "oauth2-proxy.yaml").read_text().splitlines()
+    settings.write_text("\n".join([*lines, last.partition("-")[0] + forwarding]))
+    claims = {"email": "*@example.com", "email_verified": "true"}
+    node = ProtectedNode(tmp_path)
+    node.start()
+    try:
+        players = PlayerRules(issuer=provider.url, audience=CLIENT_ID, claims=claims, world_name="aurora")
+        await node.apply(players=players, tls=None)
+        variables = {"AGENTWORLD_GATEWAY": node.url, "OAUTH2_PROXY_COOKIE_REFRESH": "1m"}
+        async with run_proxy(provider, settings, tmp_path / "proxy.log", variables) as proxy:
+            assert await status_of(browser, f"{proxy}/") == 200
+            async with browser.get(f"{proxy}/v1/player/world") as response:
+                assert (await response.json())["agent_id"] == provider_agent_id(provider.url, "1")
+    finally:
+        node.end()

@@ -318,6 +318,14 @@ class CertificateStatus:
 
 
 @dataclass(frozen=True, kw_only=True)
+class PlayersStatus:
+    """The player tokens that the nodes accept."""
+
+    ticket_secret_name: Annotated[str, text(253)] = ""  #: Secret with the key that signs tickets.
+    issuer: Annotated[str, text(512)] = ""  #: Issuer whose tokens are accepted besides tickets.
+
+
+@dataclass(frozen=True, kw_only=True)
 class AccessStatus:
     """The access policy that the nodes were given. The AccessApplied condition tells whether all of them enforce it."""
 
@@ -325,6 +333,7 @@ class AccessStatus:
     anonymous: Annotated[str, text(16)] = ""
     #: Tokens of spec.gateway.access. Their values are only in their Secrets.
     tokens: Annotated[tuple[TokenStatus, ...], items(section(TokenStatus), 64, unique_by=["name"])] = ()
+    players: PlayersStatus | None = None  #: Player tokens. Not set without spec.gateway.access.players.
     certificate: CertificateStatus | None = None  #: Certificate that is served. Not set without spec.gateway.tls.
     peers: Annotated[str, text(16)] = ""  #: Nodes that may connect to the peer port: Anyone or Members.
 

@@ -134,7 +134,7 @@ async def reconcile_access(
     )
     cluster_issuer = scope.context.cluster_issuer.url
     names_cluster = _issuer_of(world).startswith("https://kubernetes.default") and cluster_issuer != _issuer_of(world)
-    if applied.reason == "IssuerUnavailable" and cluster_issuer and names_cluster:
+    if applied.reason == reasons.ISSUER_UNAVAILABLE and cluster_issuer and names_cluster:
         applied = dataclasses.replace(applied, message=f"{applied.message}. This cluster's issuer is {cluster_issuer}")
     status = access_status(world.spec, plan)
     if plan.policy != access.read_policy(world.name, applier.owned("Secret")):

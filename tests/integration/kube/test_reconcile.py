@@ -19,8 +19,10 @@ from typing import Any
 import pytest
 
 from agentworld_core.planning.rollout import RESTARTED_AT
+from agentworld_core.player_claims import provider_agent_id
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.kube import KINDS
+from agentworld_operator.plan.access import read_policy
 from agentworld_operator.resources.objects import MANAGER
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import DEFINITIONS, ApiServer, running
@@ -28,6 +30,8 @@ from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
 from tests.chart.toolsets import require, toolset_parameters
 from tests.integration.kube.conftest import Kubernetes
+from tests.integration.node.protected_node import ProtectedNode
+from tests.integration.test_player_tokens import present, register
 from tests.unit.operator.test_helper_pods import HELPERS, TEMPLATE, helper
 from tests.waiting import wait_until
 
@@ -337,3 +341,36 @@ def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespa
 
     aurora.edit_gateway(httpRoute=None)
     operator.wait_until(lambda: not aurora.objects("HTTPRoute"), "the deletion of the HTTPRoute")
+
+
+@pytest.mark.slow
+async def test_a_service_account_token_names_one_agent(aurora: Namespace, operator: Operator, tmp_path: Path) -> None:
+    def create_token(account: str, *audiences: str) -> str:
+        if account not in aurora.objects("ServiceAccount"):
+            aurora.request("POST", "ServiceAccount", body={"metadata": {"name": account}})
+        body = {"spec": {"audiences": list(audiences)}}
+        return str(aurora.request("POST", "ServiceAccount", f"{account}/token", body)["status"]["token"])
+
+    issuer, accounts = "https://tests", f"system:serviceaccount:{aurora.name}"
+    players = {"issuer": issuer, "audience": "aurora", "claims": {"sub": f"{accounts}:player-*"}}
+    spec = {"gateway": {"access": {"players": players}}, "network": {"peers": "Members"}}
+    aurora.request("PATCH", "World", "aurora", {"spec": spec}, content=MERGE_PATCH)
+    operator.wait_until(lambda: "aurora-access" in aurora.objects("Secret"), "the access policy")
+    policy = read_policy("aurora", aurora.objects("Secret"))
+    assert policy is not None
+    assert policy.players is not None
+    assert policy.players.issuer_keys, "the node could not fetch them, and must not try"
+
+    # There is no kubelet, so a node process gets the operator's policy from the test.
+    node = ProtectedNode(tmp_path)
+    node.start()
+    try:
+        await node.apply(players=policy.players, tls=None)
+        agent_id = provider_agent_id(issuer, f"{accounts}:player-ada")
+        assert await present(node.url, create_token("player-ada", "aurora")) == (200, agent_id)
+        assert await register(node.url, create_token("player-bob", "aurora"), agent_id) == "other_agent"
+        assert await register(node.url, create_token("player-ada", "aurora"), agent_id) == "registered"
+        assert (await present(node.url, create_token("player-ada")))[0] == 401, "a token for the API server"
+        assert (await present(node.url, create_token("builder", "aurora")))[0] == 403
+    finally:
+        node.end()

@@ -305,3 +305,19 @@ def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_pol
     store.now_ms += 80 * DAY_MS
     assert store.apply(tls=True).policy == before
     assert store.reasons() == ["AsExpected", "ExpiringSoon"]
+
+
+def test_a_world_is_not_healthy_until_its_nodes_have_the_keys_of_the_issuer() -> None:
+    store = Store()
+    plan = store.apply(TEAM)
+
+    def applied(problem: str, revision: str = plan.policy.revision) -> tuple[str, str]:
+        (condition,) = access_conditions(
+            store.spec, plan, {"node": revision}, now_ms=0, issuer_problems={"node": problem}
+        )
+        return condition.status, condition.reason
+
+    assert applied("") == ("True", "AsExpected")
+    assert applied("pending") == ("False", "AccessPending")
+    assert applied("host not found") == ("False", "IssuerUnavailable")
+    assert applied("host not found", "earlier") == ("False", "AccessPending"), "the issuer may just have been corrected"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import sys
 import tomllib
@@ -16,9 +17,11 @@ from click.testing import Result
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
-from agentworld_client.util.clock import lease_time
+from agentworld_client.util.clock import lease_time, unix_ms
 from agentworld_control.modules.status import module_status
 from agentworld_control.proposals.status import Blocked
+from agentworld_control.tickets import TicketKey
+from agentworld_core.access import PlayerRules
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes
@@ -27,6 +30,8 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER
 from agentworld_node.cli.kubectl import commands as kubectl_commands
 from agentworld_node.cli.kubectl import operator_liveness
 from agentworld_node.cli.kubectl.runner import parse_error
+from agentworld_node.players.issuer_keys import IssuerKeys
+from agentworld_node.players.verifier import PlayerVerifier
 from tests.unit.node.cli.test_startup import ROOT, python
 from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties
@@ -440,3 +445,28 @@ def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role() -> Non
     error = parse_error('error: pods "aurora-0" is forbidden: User "ada" cannot create resource "pods/portforward"')
     assert "resources: [pods/portforward]" in error.remedy
     assert "edit" not in error.remedy
+
+
+def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> None:
+    key, resource = TicketKey.generate(), world(conditions=[{"type": "AccessApplied", "status": "True"}])
+    cluster.says["objects"] = {"worlds.agentworld.dev": [resource]}
+    assert "aurora does not accept tickets" in cluster.invoke("share", "--player", "ada").stderr
+    resource["spec"]["gateway"] = {"access": {"players": {}}}
+    assert "--public: is required" in cluster.invoke("share", "--player", "ada").stderr
+    resource["spec"]["gateway"]["httpRoute"] = {"hostnames": ["*.example.com", "world.example.com"]}
+    assert "resourceNames: [aurora-tickets]" in cluster.invoke("share", "--player", "ada").stderr
+    cluster.says["secrets"] = {"aurora-tickets": {"key": base64.b64encode(key.secret.encode()).decode()}}
+    for players, problem in (
+        ("ada,ada", "twice"),
+        ("Zoë B", "use zoe-b"),
+        (f"u-{'0' * 32}", "reserved"),
+        (",", "no agent"),
+    ):
+        assert problem in cluster.invoke("share", "--player", players).stderr
+
+    result = cluster.invoke("share", "--player", "ada, bob", "--player", "cy", "-o", "json")
+    tickets, verifier = json.loads(result.stdout)["tickets"], PlayerVerifier(IssuerKeys(lambda: None))
+    rules = PlayerRules(world_name="aurora", ticket_key=key.public_key)
+    tokens = [ticket["link"].removeprefix("https://world.example.com/#token=") for ticket in tickets]
+    assert [verifier.identify(rules, token, now_ms=unix_ms()) for token in tokens] == ["ada", "bob", "cy"]
+    assert result.stderr == ""

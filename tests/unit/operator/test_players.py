@@ -1,0 +1,101 @@
+"""A World with player tokens: its ticket key, the keys of the cluster's issuer, and the network."""
+
+from __future__ import annotations
+
+import json
+
+from agentworld_control.tickets import TicketKey
+from agentworld_operator.errors import KubernetesError
+from agentworld_operator.reconcile.cluster_issuer import KEY_SET_PATH, REFRESH_INTERVAL_MS, ClusterIssuer
+from tests.authority import Authority
+from tests.unit.operator.harness import running
+from tests.unit.operator.test_access import APPLIED, condition, entry, policy_of, write_secret
+
+CLUSTER = "https://kubernetes.default.svc.cluster.local"
+REQUIRED = {"audience": "aurora", "claims": {"sub": "*"}}
+
+
+def with_players(players, **spec):
+    return {"gateway": {"access": {"players": players}}, "network": {"peers": "Members"}, **spec}
+
+
+def serve_issuer(harness, key_id):
+    """Let the API server describe its issuer, or fail if ``key_id`` is None. Return the paths that are read."""
+    reads = []
+
+    async def read_path(path):
+        reads.append(path)
+        if key_id is None:
+            raise KubernetesError("unavailable", status=503)
+        return json.dumps({"keys": [{"kid": key_id}]} if path == KEY_SET_PATH else {"issuer": CLUSTER}).encode()
+
+    harness.kube.read_path = read_path
+    return reads
+
+
+async def test_nodes_get_only_the_public_ticket_key_and_deleting_its_secret_replaces_it():
+    harness = await running(1, **with_players({}))
+    key, restarts = TicketKey(entry(harness, "aurora-tickets", "key")), list(harness.nodes.restarts)
+    assert (condition(harness), policy_of(harness).players.ticket_key) == (APPLIED, key.public_key)
+    assert key.secret not in policy_of(harness).to_json()
+    assert "aurora-tickets" not in json.dumps(harness.kube.read("Pod", "aurora-0"))
+    assert harness.world["access"]["players"] == {"ticketSecretName": "aurora-tickets"}
+
+    harness.kube.remove("Secret", "aurora-tickets")
+    await harness.settle()
+    new_key = TicketKey(entry(harness, "aurora-tickets", "key"))
+    assert {node.access.players.ticket_key for node in harness.nodes.nodes.values()} == {new_key.public_key}
+    assert (new_key != key, harness.nodes.restarts) == (True, restarts)
+
+    harness.apply("World", "aurora", gateway={"access": {"players": None}})
+    await harness.settle()
+    assert ("aurora-tickets" in harness.kube.names("Secret"), policy_of(harness).players) == (False, None)
+
+
+async def test_a_secret_of_the_user_never_becomes_the_ticket_key():
+    harness = await running(1, gateway={"access": {}}, network={"peers": "Members"})
+    write_secret(harness, "aurora-tickets", {"key": "ab" * 32})
+    harness.apply("World", "aurora", **with_players({}))
+    await harness.settle()
+    assert (policy_of(harness).players.ticket_key, condition(harness)) == ("", ("False", "TokenUnusable"))
+    assert entry(harness, "aurora-tickets", "key") == "ab" * 32
+
+
+async def test_the_keys_of_the_cluster_follow_a_rollover_and_outlast_an_outage_and_a_restart():
+    harness = await running(1, **with_players({}))
+    reads = serve_issuer(harness, "old")
+    harness.apply("World", "aurora", **with_players({"issuer": CLUSTER, **REQUIRED}))
+    await harness.once()
+    await harness.once()
+    assert ("old" in policy_of(harness).players.issuer_keys, len(reads)) == (True, 2)
+
+    serve_issuer(harness, "new")
+    harness.now_ms += REFRESH_INTERVAL_MS
+    await harness.once()
+    players = policy_of(harness).players
+    assert "new" in players.issuer_keys
+
+    serve_issuer(harness, None)
+    harness.now_ms += REFRESH_INTERVAL_MS
+    await harness.once()
+    assert policy_of(harness).players == players
+    restarted = ClusterIssuer()
+    await restarted.refresh(harness.kube, now_ms=0)
+    assert restarted.key_set_of(CLUSTER, players) == players.issuer_keys
+    assert restarted.key_set_of("https://login.example.com", players) == ""
+
+
+async def test_nodes_can_reach_and_trust_another_issuer():
+    harness, authority = await running(1, **with_players({})), Authority()
+    serve_issuer(harness, "old")
+    bundle = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca", "namespace": "default"}}
+    harness.kube.put({**bundle, "data": {"ca.crt": authority.pem}})
+    trust = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
+    harness.apply("World", "aurora", **with_players({"issuer": "https://id.example.com:8443", **REQUIRED}, trust=trust))
+    await harness.settle()
+    players = policy_of(harness).players
+    assert (players.issuer_keys, players.ca_bundle.strip()) == ("", authority.pem.strip())
+    for name in ("aurora-gateway", "aurora-validators"):
+        assert {"ports": [{"port": 8443, "protocol": "TCP"}]} in harness.kube.read("NetworkPolicy", name)["spec"][
+            "egress"
+        ]
