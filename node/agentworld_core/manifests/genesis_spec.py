@@ -126,9 +126,8 @@ class GenesisSpec:
     #: fork must have a different worldId. Agents keep their keys.
     state: Annotated[Mapping[str, Any], passthrough(ArtifactSpec)] = dataclasses.field(default_factory=dict)
     #: Initial protocol version, which defines the result of every action. Use spec.governance.rules to upgrade a
-    #: running world. The default is the newest version, except on Kubernetes, where it is 3 if the image differs from
-    #: the operator's and maxStateBytes, randomSeed and fuelLimit are omitted. Nodes that do not support the version
-    #: exit with the error newer_format.
+    #: running world. The default is the newest version. If the image differs from the operator's, it is 3, or 4 with
+    #: maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit with the error newer_format.
     rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
     #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
@@ -159,11 +158,6 @@ class GenesisSpec:
             if getattr(self, attribute) is not None and self.rules is not None and self.rules < version:
                 remedy = f"remove either {name} or rules"
                 raise InvalidField(f"requires protocol version {version} or later", field=name, remedy=remedy)
-
-    @property
-    def selects_protocol_version(self) -> bool:
-        """Whether the section names a protocol version, or has a field that an old version does not support."""
-        return self.rules is not None or any(getattr(self, field) is not None for _, field, _ in _VERSIONED_FIELDS)
 
     def _is_protocol_version_allowed(self) -> bool:
         """Return whether the protocol version in ``rules`` is allowed for this genesis.

@@ -33,6 +33,7 @@ from agentworld_core.planning.artifacts import (
 )
 from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.genesis_modules import check_size
+from agentworld_core.world.state import VERSIONED_PARAMETERS
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
 from agentworld_operator.reconcile.scope import WorldScope
@@ -42,7 +43,7 @@ from agentworld_operator.resources.objects import Object, files_of, name_of
 
 log = logging.getLogger(__name__)
 
-# The newest protocol version that the node image of the previous release supports.
+# The newest protocol version that the node image of release 0.1.0 supports.
 PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 
@@ -156,14 +157,15 @@ async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
 def _with_supported_version(topology: Topology, default_image: str) -> Topology:
     """Return the topology with a protocol version for the genesis that the World's node image supports.
 
-    A World that pins another image than the operator's may run the previous release. Its nodes would exit on a genesis
+    A World that pins another image than the operator's may run an earlier release. Its nodes would exit on a genesis
     of the newest version, and a genesis cannot be changed, whereas the version of a running world can be raised.
     """
     spec = topology.world.spec
     is_pinned = spec.image.reference(default_image) != default_image
-    if not is_pinned or spec.genesis.selects_protocol_version:
+    if not is_pinned or spec.genesis.rules is not None:
         return topology
-    parameters = dataclasses.replace(topology.parameters, rules=PINNED_IMAGE_PROTOCOL_VERSION)
+    needed = [version for name, version in VERSIONED_PARAMETERS.items() if getattr(topology.parameters, name)]
+    parameters = dataclasses.replace(topology.parameters, rules=max([PINNED_IMAGE_PROTOCOL_VERSION, *needed]))
     return dataclasses.replace(topology, parameters=parameters)
 
 

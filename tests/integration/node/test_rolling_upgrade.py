@@ -1,5 +1,7 @@
 """Rolling upgrade of validators from a release to the current code, and rollback, under load.
 
+The world then moves to the current code for good, and to each newer protocol version, also under load.
+
 The release refuses the current data format, so a rolled-back validator starts with an empty data directory. It also
 needs a new key, because a node that has lost the record of its votes could equivocate with the old one.
 """
@@ -14,11 +16,15 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.agent import commit
+from agentworld_client.errors import ActionNotTaken
 from agentworld_core.membership.directory import with_keys
+from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
+from agentworld_core.world.state import AGENT_KEYS
 from tests.archives import extract
 from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli
 from tests.integration.node.test_processes import all_blocks
-from tests.unit.node.material import PARAMETERS, Agent, Material, member, next_epoch, registrations
+from tests.unit.node.material import PARAMETERS, WORLD, Agent, Material, member, next_epoch, registrations, signer
 from tests.waiting import until
 
 RELEASE = "6c3cbafe"
@@ -42,6 +48,7 @@ async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
     while not done.is_set():
         action = agent.act("agent.move", {"to": [len(committed), 0]})
         (receipt,) = await world.commit("g0", [action])
+        assert receipt["ok"], receipt
         committed.append(receipt["action_id"])
     return committed
 
@@ -67,6 +74,36 @@ async def roll_back(world: Cluster, name: str, release: str) -> None:
     await world.start(name)
 
 
+async def upgrade_protocol(world: Cluster, version: int) -> None:
+    """Raise the world's protocol version, and wait until it applies."""
+    async with world["g0"].client() as client:
+        await client.publish_directory(next_epoch(await client.directory(), rules=version))
+
+        async def is_upgraded() -> bool:
+            return await client.value("rules") == {"number": version}
+
+        await until(is_upgraded, f"the world has protocol version {version}")
+
+
+async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> list[str]:
+    """Upgrade to version 4 and then to 5, replace a key while other agents act, and return all committed ids."""
+    (changing, *others), done, new_signer = agents, asyncio.Event(), signer("new")
+    payload = rekey_payload(WORLD, changing.actor_id, old_public_key=changing.signer.public_key, new_signer=new_signer)
+    renewed = Agent(new_signer, world_id=WORLD, actor_id=changing.actor_id)
+    async with asyncio.TaskGroup() as tasks, world["g0"].client() as client:
+        acting = [tasks.create_task(act(world, agent, done)) for agent in others]
+        await upgrade_protocol(world, AGENT_KEYS - 1)
+        change = changing.act(AGENT_REKEY, payload)
+        with pytest.raises(ActionNotTaken, match="needs protocol version 5"):
+            await commit(client, change)
+        await upgrade_protocol(world, AGENT_KEYS)
+        receipts = await world.commit("g0", [change])
+        receipts += await world.commit("g0", [renewed.act("agent.move", {"to": [5, 5]})])
+        assert [receipt["ok"] for receipt in receipts] == [True, True]
+        done.set()
+    return [receipt["action_id"] for receipt in receipts] + [one for task in acting for one in task.result()]
+
+
 async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_path: Path, release: str) -> None:
     material = Material(tmp_path, others=["g0"], parameters=dataclasses.replace(PARAMETERS, rules=1))
     async with cluster(material) as world:
@@ -87,9 +124,15 @@ async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_
                 await roll_back(world, name, release)
             done.set()
         committed = [action.action_id for action in actions] + [one for task in acting for one in task.result()]
+        for name, node in world.nodes.items():
+            await node.stop()
+            node.code = ""
+            await world.start(name)
+        committed += await upgrade_protocol_under_load(world, agents)
         await world.same_head()
         async with world["v0"].client() as client:
             found = [action.action_id for bundle in await all_blocks(client) for action in bundle.batch.actions]
         assert sorted(found) == sorted(committed)
         code, out, err = await run_cli("verify", "--replay", "--gateway", world["v0"].url)
         assert code == 0, out + err
+        assert f"a0 has the key {signer('new').key_id}" in out

@@ -28,7 +28,8 @@ from agentworld_core.membership.parties import voting_config
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation, Vote
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
-from agentworld_core.world.state import NonceWindow
+from agentworld_core.world.kernel import StepRun
+from agentworld_core.world.state import AgentRecord, NonceWindow
 from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.alerts import queue as alert_queue
 from agentworld_node.alerts import service as node_alerts
@@ -80,6 +81,7 @@ SPOILED_BLOCKS = with_faults("wipe", "kill", "split", liars=1)
 REVOCATIONS = with_faults("kill", wishes={"rotate": 1.0, "revoke": 2.0})
 FORKS = with_faults("kill", wishes={"fork": 1.0})
 MODULES = with_faults("kill", "power-cut", modules=True)
+KEY_CHANGES = with_faults("pause", "kill", agent_keys=True, modules=False, wishes={})
 CLOCKS = with_faults("wall-clock")
 REPLAYS = with_faults("kill", wishes={}, clients=1, trusting_clients=0)
 TRANSFERS = with_faults("pause", wishes={"transfer": 1.0})
@@ -158,6 +160,21 @@ def take_late_actions(patch: pytest.MonkeyPatch) -> None:
     """Execute an action even after a later action of the same agent."""
     use = NonceWindow.use
     patch.setattr(NonceWindow, "use", lambda window, nonce, **_rules: use(window, nonce))
+
+
+def accept_replaced_keys(patch: pytest.MonkeyPatch) -> None:
+    """Execute an action as if its agent's current key had signed it, and rely on the gateways to refuse other keys."""
+    execute = StepRun._execute
+
+    def with_current_key(run: StepRun, action: ActionEnvelope) -> Any:
+        agent = run.draft.record(AgentRecord, action.actor_id)
+        return execute(run, action if agent is None else dataclasses.replace(action, public_key=agent.public_key))
+
+    patch.setattr(StepRun, "_execute", with_current_key)
+
+
+def keep_actions_of_replaced_keys(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(GatewayRole, "_applies_proposal", lambda _self, _action: False)
 
 
 def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
@@ -370,6 +387,8 @@ BUGS = (
     Bug("stores no evidence", ("DURABLE",), store_no_evidence, LIES),
     Bug("loses the nonces", ("ONCE", "ACKNOWLEDGED"), lose_the_nonces, CUTS),
     Bug("executes late actions", ("OVERTAKEN",), take_late_actions, CUTS),
+    Bug("executes actions of replaced keys", ("REPLACED",), accept_replaced_keys, KEY_CHANGES),
+    Bug("proposes actions of replaced keys", ("STALE",), keep_actions_of_replaced_keys, KEY_CHANGES),
     Bug("runs modules that remember", ("LIVE", "ENDED", "REPLAY", "START"), remember_between_calls, MODULES),
     Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), acknowledge_before_commit),
     Bug("forgets its pool in a clean stop", ("KNOWN", "PROMISED"), forget_the_pool, STOPS),

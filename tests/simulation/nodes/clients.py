@@ -49,7 +49,7 @@ class Client:
         """Submit a final action after the chaos phase."""
         await self.act("agent.move", {"to": [0, 0]})
 
-    async def act(self, kind: str, payload: dict[str, Any]) -> None:
+    async def act(self, kind: str, payload: dict[str, Any]) -> ActionEnvelope:
         """Submit an action to random nodes until one reports it as committed. Sometimes try a forged copy first."""
         action, machines = self.agent.act(kind, payload), list(self.world.machines.values())
         acknowledged_height = max(self.world.acknowledged.values(), default=0)
@@ -63,7 +63,7 @@ class Client:
                 answer = error
             if isinstance(answer, Accepted) and isinstance(answer.receipt, Receipt):
                 self.world.acknowledge(self.name, machine, answer.receipt, acknowledged_height=acknowledged_height)
-                return
+                return action
             if isinstance(answer, AgentWorldError):
                 self.world.reach(f"refused {answer.code}")
             await asyncio.sleep(self.rng.uniform(0.05, 0.5))

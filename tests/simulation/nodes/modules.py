@@ -49,37 +49,25 @@ def sandbox() -> FakeSandbox:
     return fake
 
 
-class ModuleGovernance:
-    """A module author and an approver. Each of their actions waits for the commit of the previous one."""
+class Proposers:
+    """The author and the approver of a world's proposals. Each action waits for the commit of the previous one."""
 
     def __init__(self, world: World):
         self.world = world
-        self._author, self._approver = (Client(world, name, key="gov") for name in (AUTHOR, APPROVER))
+        self.author, self._approver = (Client(world, name, key="gov") for name in (AUTHOR, APPROVER))
+        self._proposals = 0
 
-    async def run(self) -> None:
-        """Activate one version after another until the chaos phase ends."""
-        for person in (self._author, self._approver):
+    async def register(self) -> None:
+        """Register both as helpers."""
+        for person in (self.author, self._approver):
             await person.act("agent.register", {"position": [0, 0]})
-        for version in range(1, VERSIONS + 1):
-            if self.world.calm:
-                return
-            await self._activate(version)
 
-    async def _activate(self, version: int) -> None:
-        code, name = code_of(version), f"{version}.0.0"
-        for piece in split_artifact(code):
-            await self._author.act("artifact.put", piece)
-        document = manifest(MODULE, content_id(code), kind="reducer", version=name, subscriptions=SUBSCRIPTIONS)
-        changes: dict[str, Any] = {"activate": [{"module_id": MODULE, "version": name}]}
-        if version == 1:
-            changes["register"] = [document]
-        else:
-            before = {"module_id": MODULE, "from_version": f"{version - 1}.0.0", "to_version": name}
-            changes["upgrade"] = [{**before, "wasm_hash": document["wasm_hash"], "manifest": document}]
-        await self._author.act("proposal.create", {"base": await self._active_manifest_hash(), "changes": changes})
-        for person, step in ((self._author, "shadow"), (self._approver, "approve"), (self._author, "apply")):
-            await person.act(f"proposal.{step}", {"proposal": version})
-        self.world.reach("module upgraded" if version > 1 else "module in force")
+    async def enact(self, changes: dict[str, Any]) -> None:
+        """Take a proposal through all of its steps."""
+        self._proposals += 1
+        await self.author.act("proposal.create", {"base": await self._active_manifest_hash(), "changes": changes})
+        for person, step in ((self.author, "shadow"), (self._approver, "approve"), (self.author, "apply")):
+            await person.act(f"proposal.{step}", {"proposal": self._proposals})
 
     async def _active_manifest_hash(self) -> str:
         """Return the hash of the world's manifest, from a node that has every acknowledged block."""
@@ -89,3 +77,33 @@ class ModuleGovernance:
                 if machine.node is not None and machine.node.ledger.height >= acknowledged_height:
                     return read_manifest(machine.node.ledger.chain.tree).hash
             await asyncio.sleep(0.2)
+
+
+class ModuleGovernance:
+    """Activates the versions of the module."""
+
+    def __init__(self, world: World):
+        self.world = world
+        self._proposers = Proposers(world)
+
+    async def run(self) -> None:
+        """Activate one version after another until the chaos phase ends."""
+        await self._proposers.register()
+        for version in range(1, VERSIONS + 1):
+            if self.world.calm:
+                return
+            await self._activate(version)
+
+    async def _activate(self, version: int) -> None:
+        code, name = code_of(version), f"{version}.0.0"
+        for piece in split_artifact(code):
+            await self._proposers.author.act("artifact.put", piece)
+        document = manifest(MODULE, content_id(code), kind="reducer", version=name, subscriptions=SUBSCRIPTIONS)
+        changes: dict[str, Any] = {"activate": [{"module_id": MODULE, "version": name}]}
+        if version == 1:
+            changes["register"] = [document]
+        else:
+            before = {"module_id": MODULE, "from_version": f"{version - 1}.0.0", "to_version": name}
+            changes["upgrade"] = [{**before, "wasm_hash": document["wasm_hash"], "manifest": document}]
+        await self._proposers.enact(changes)
+        self.world.reach("module upgraded" if version > 1 else "module in force")

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
+from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import check_standalone, replay_bundle
-from agentworld_core.messages import Proposal, Vote
+from agentworld_core.messages import BlockBundle, Proposal, Vote
+from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.block_sync import SMALL_LAG
 from tests.simulation.kernel import Violation
@@ -33,6 +35,8 @@ ORACLES = {
     "KNOWN": "a node that has accepted an action never reports it as unknown, unless its memory was lost",
     "ONCE": "no action is executed twice",
     "OVERTAKEN": "no action is executed after one that its agent signed later",
+    "REPLACED": "no action takes effect after its key was replaced or its agent was banned",
+    "STALE": "no block has an action whose key an earlier block has replaced or banned",
     "REPLAY": "executing everything from genesis gives the state of the nodes",
     "DURABLE": "blocks, revocations and proofs that a node has reported are there after a kill or a power cut",
     "SIGN": "no honest validator votes or proposes twice in one place, whatever its machine goes through",
@@ -206,7 +210,8 @@ def _check_replay(world: World) -> None:
     ledger = machine.node.ledger
     chain = chain_from_genesis(world.material.genesis, sandbox=sandbox())
     executed: Counter[str] = Counter()
-    newest: dict[str, int] = {}
+    newest: dict[tuple[str, bytes], int] = {}
+    keys: dict[str, bytes | None] = {}
     overtaken: list[str] = []
     for height in range(1, ledger.height + 1):
         bundle = ledger.bundle(height)
@@ -218,9 +223,11 @@ def _check_replay(world: World) -> None:
             raise Violation("REPLAY", f"{machine.name} has a block {height} that does not replay: {error}") from error
         for action, receipt in zip(bundle.batch.actions, execution.receipts, strict=True):
             executed[action.action_id] += receipt.ok
-            if receipt.ok and action.nonce < newest.get(action.actor_id, 0):
+            signer = action.actor_id, action.public_key
+            if receipt.ok and action.nonce < newest.get(signer, 0):
                 overtaken.append(f"{action.action_id} of {action.actor_id} was executed in block {height}")
-            newest[action.actor_id] = max(action.nonce, newest.get(action.actor_id, 0))
+            newest[signer] = max(action.nonce, newest.get(signer, 0))
+        _check_signers(bundle, execution, keys)
         chain = execution.chain_after(bundle.block)
     if (chain.block_hash, chain.state_root) != (ledger.chain.block_hash, ledger.chain.state_root):
         raise Violation("REPLAY", f"replaying gives {chain.state_root}, {machine.name} has {ledger.chain.state_root}")
@@ -231,6 +238,21 @@ def _check_replay(world: World) -> None:
         raise Violation("OVERTAKEN", overtaken[0])
     if missing := [action_id for action_id in world.acknowledged if action_id not in executed]:
         raise Violation("ACKNOWLEDGED", f"{missing[0]} was acknowledged and never executed")
+
+
+def _check_signers(bundle: BlockBundle, execution: Execution, keys: dict[str, bytes | None]) -> None:
+    """Check a block's actions against ``keys``, the latest changed key of each agent, and add the block's changes."""
+    height, before = bundle.block.height, dict(keys)
+    changes = [cast("Any", event) for event in execution.events if event.kind == AGENT_KEY_CHANGED]
+    for action, receipt in zip(bundle.batch.actions, execution.receipts, strict=True):
+        actor_id, key = action.actor_id, action.public_key
+        if receipt.ok and keys.get(actor_id, key) != key:
+            raise Violation("REPLACED", f"{action.action_id} of {actor_id} took effect in block {height}")
+        if before.get(actor_id, key) != key:
+            raise Violation("STALE", f"{action.action_id} of {actor_id} is in block {height}")
+        keys |= {
+            item.payload["agent_id"]: item.payload["new"] for item in changes if item.caused_by == action.action_id
+        }
 
 
 async def _check_after_power_cut(world: World) -> None:

@@ -33,6 +33,8 @@ class Scenario:
     every_seconds: tuple[float, float] = (0.2, 3.0)
     chaos_seconds: float = 20.0
     modules: bool = False
+    agent_keys: bool = False
+    """An agent's key keeps changing. Ignored with ``modules``, whose proposals would make these stale."""
     window: bool = False
     busy: bool = False
     """Followers defer gossip and proposers send previews, as they otherwise do only for large blocks."""
@@ -64,6 +66,7 @@ def draw(rng: random.Random) -> Scenario:
         modules=rng.random() < 0.3,
         window=rng.random() < 0.5,
         busy=rng.random() < 0.6,
+        agent_keys=rng.random() < 0.5,
     )
 
 
@@ -79,6 +82,7 @@ def shared(drawn: Scenario) -> Scenario:
         leaseless=True,
         liars=0,
         modules=False,
+        agent_keys=False,
         clients=1,
         pauses=(0.5, 3),
     )

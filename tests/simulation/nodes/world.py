@@ -21,6 +21,7 @@ from agentworld_core.world.modules.module_table import last_beat
 from agentworld_node.ledger.ledger import Ledger
 from tests.simulation.history import History, Mark
 from tests.simulation.kernel import Violation
+from tests.simulation.nodes.agent_keys import KeyChanges
 from tests.simulation.nodes.alerts import NODE_SETTINGS, Alerting, Coordinator
 from tests.simulation.nodes.clients import Client, HastyClient, TrustingClient
 from tests.simulation.nodes.faults import FAULTS, heal
@@ -150,6 +151,8 @@ class World:
         working.append(asyncio.create_task(self.governance.run()))
         if self.scenario.modules:
             working.append(asyncio.create_task(ModuleGovernance(self).run()))
+        elif self.scenario.agent_keys:
+            working.append(asyncio.create_task(KeyChanges(self).run()))
         working += [asyncio.create_task(liar.run()) for liar in self.liars.values()]
         operators = () if self.scenario.leaseless else ("operator-1", "operator-2")
         coordinators = [asyncio.create_task(Coordinator(self, name).run()) for name in operators]

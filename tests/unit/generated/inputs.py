@@ -61,16 +61,26 @@ class Inputs:
     """Draws input that mostly makes sense in the current state, so that it gets past the first checks.
 
     `version` is the current protocol version. With `bounded_state` the input includes the features of version 4, also
-    while the world still has an earlier version.
+    while the world still has an earlier version. `agent_keys` does the same for version 5.
     """
 
-    def __init__(self, rng: random.Random, *, version: int, has_script: bool, batches: bool, bounded_state: bool):
+    def __init__(
+        self,
+        rng: random.Random,
+        *,
+        version: int,
+        has_script: bool,
+        batches: bool,
+        bounded_state: bool,
+        agent_keys: bool,
+    ):
         self.version = version
         self._rng = rng
         self._pick = rng.choice
         self._has_script = has_script
         self._batches = batches
         self._bounded_state = bounded_state
+        self._agent_keys = agent_keys
 
     def block(self, tree: Tree) -> list[Request]:
         """Return the actions of one block."""
@@ -83,6 +93,9 @@ class Inputs:
                 continue  # a module output with a value that has no encoding
         if self._bounded_state:
             requests += self._state_size_requests(tree)
+        if self._agent_keys:
+            position = self._rng.randrange(len(requests))
+            requests[position:position] = self._key_requests(tree)
         return requests
 
     def _requests(self, tree: Tree) -> list[Request]:
@@ -304,3 +317,18 @@ class Inputs:
             limit = pick([*STATE_LIMITS, *STATE_LIMITS, 1, "much"])
             requests += self._proposal(tree, {"patch": [{"set": {"path": ["max_state_bytes"], "value": limit}}]})
         return requests
+
+    # Protocol version 5
+
+    def _key_requests(self, tree: Tree) -> list[Request]:
+        """Return a key change or a ban. Agents always sign with their first key, so governance often gives it back."""
+        name, other = self._rng.sample(NAMES[:3], 2)
+        chance = self._rng.random()
+        if chance < 0.3:
+            new = key_of(f"{name}-{self._rng.randrange(3)}")
+            proof = new.sign(b"agentworld/v1/rekey\0" + encode_value([WORLD, name, key_of(name).public_key]))
+            return [Request(name, "agent.rekey", {"public_key": new.public_key, "proof": proof})]
+        keys: dict[str, bytes | None] = {agent_id: key_of(agent_id).public_key for agent_id in NAMES[:3]}
+        if chance < 0.6:
+            keys[other] = None
+        return self._proposal(tree, {"agent_keys": keys}) if chance < 0.8 else []

@@ -63,6 +63,7 @@ RELEASED_HASHES = json.loads(Path(__file__).with_name("released_hashes.json").re
 BLOCK_LIMITS = ("call_rate_exceeded", "step_limit_exceeded")
 # Positions, nonces and counters may get longer in a full state. This allows for eight such numbers.
 GROWTH_OF_NUMBERS = 64
+UNMETERED_KINDS = ("effect.settle", "agent.rekey")
 
 
 class CountingSandbox:
@@ -145,7 +146,7 @@ def check_state_size(block: GeneratedBlock, reached: Counter[str]) -> None:
     if state_limit(after) != state_limit(before):
         reached["limit changed"] += 1
     actions = block.bundle.batch.actions
-    if not any(action.actor_id in (AUTHOR, APPROVER) or action.action_kind == "effect.settle" for action in actions):
+    if not any(action.actor_id in (AUTHOR, APPROVER) or action.action_kind in UNMETERED_KINDS for action in actions):
         allowed = max(state_limit(before), state_size(before)) + GROWTH_OF_NUMBERS * (len(actions) + 1)
         assert state_size(after) <= allowed
         reached["limit checked"] += 1
@@ -154,9 +155,10 @@ def check_state_size(block: GeneratedBlock, reached: Counter[str]) -> None:
 def check_unknown_signers(block: GeneratedBlock, reached: Counter[str]) -> None:
     """Check that a key which has never registered the agent leaves no new nonce record."""
     before, after = block.parent.tree, block.execution.tree
+    changed = {event.payload["agent_id"] for event in block.execution.events if event.kind == "agent.key_changed"}
     for action, receipt in zip(block.bundle.batch.actions, block.execution.receipts, strict=True):
         agent = AgentRecord.read(after, action.actor_id) or LeftRecord.read(after, action.actor_id)
-        if agent is None or agent.public_key != action.public_key:
+        if action.actor_id not in changed and (agent is None or agent.public_key != action.public_key):
             nonce_key = NonceWindow.key(action.actor_id, key_id_of(action.public_key))
             assert not receipt.ok
             # A record from before an upgrade to version 4 stays in use.
@@ -168,7 +170,7 @@ def check_unknown_signers(block: GeneratedBlock, reached: Counter[str]) -> None:
 def is_independent_of_block_boundaries(block: GeneratedBlock) -> bool:
     """Return False if the block reaches a limit per block, or has a change that takes effect in the next block."""
     for event in block.execution.events:
-        if event.kind in ("proposal.applied", "step.rules_changed", "directory.scheduled"):
+        if event.kind in ("proposal.applied", "step.rules_changed", "directory.scheduled", "object.swept"):
             return False
         if event.kind == "module.call_failed" and event.payload["code"] in BLOCK_LIMITS:
             return False
@@ -227,4 +229,6 @@ def expected_cases(scenario: Scenario) -> set[str]:
         cases.add("step.rules_changed")
     if scenario.last_version >= BOUNDED_STATE:
         cases |= {"object.deleted", "refusal state_full", "refused registration", "limit changed", "limit checked"}
+    if scenario.last_version >= 5:
+        cases |= {"agent.key_changed", "object.swept"}
     return cases

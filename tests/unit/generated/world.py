@@ -72,6 +72,8 @@ SCENARIOS = (
     Scenario(version=4, script=True),
     Scenario(version=3, upgrade_to=4, script=True),
     Scenario(version=1, upgrade_to=4, batches=True),
+    Scenario(version=5, batches=True),
+    Scenario(version=4, upgrade_to=5, script=True),
 )
 
 
@@ -97,6 +99,7 @@ def generate_blocks(seed: int, sandbox: Sandbox) -> Iterator[GeneratedBlock]:
         has_script=scenario.script,
         batches=scenario.batches,
         bounded_state=scenario.last_version >= 4,
+        agent_keys=scenario.last_version >= 5,
     )
     chain = _create_chain(seed, inputs, sandbox)
     upgrade_height = rng.randint(BLOCKS // 5, BLOCKS // 3)
@@ -187,7 +190,7 @@ def _commit(
 
 
 # Worlds with a script are not pinned: the code that a script is compiled to may change from release to release.
-PINNED_SEEDS = [seed for seed, scenario in enumerate(SCENARIOS) if scenario.last_version <= 3 and not scenario.script]
+PINNED_SEEDS = [seed for seed, scenario in enumerate(SCENARIOS) if scenario.last_version <= 4 and not scenario.script]
 
 if __name__ == "__main__":
     # The hash of the last block covers all earlier blocks.

@@ -169,15 +169,15 @@ async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: Sna
 @pytest.mark.parametrize(
     ("spec", "version", "limit"),
     [
-        ({}, 4, 0),
-        ({"image": {"pullPolicy": "Always"}}, 4, 0),
+        ({}, 5, 0),
+        ({"image": {"pullPolicy": "Always"}}, 5, 0),
         ({"image": {"tag": "older"}}, 3, 0),
-        ({"image": {"tag": "newer"}, "genesis": {"rules": 4}}, 4, 0),
+        ({"image": {"tag": "newer"}, "genesis": {"rules": 5}}, 5, 0),
         ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, 4, 2**33),
         ({"image": {"tag": "newer"}, "genesis": {"randomSeed": "7"}}, 4, 0),
     ],
 )
-async def test_a_pinned_image_gets_the_protocol_version_of_the_previous_release(
+async def test_a_pinned_image_gets_the_protocol_version_of_an_earlier_release(
     spec: dict[str, Any], version: int, limit: int
 ) -> None:
     harness = Harness()

@@ -97,8 +97,14 @@ async def test_a_replay_lists_the_key_changes_with_their_heights_and_authors(
     old, new, governance = signer("ada"), signer("ada-2"), made.genesis.directory.governance[0].key_id
     own, ban = report.as_dict()["key_changes"]
     assert own == {
-        "height": 2, "action_id": rekey("ada", "ada-2").action_id, "agent_id": "ada", "by": "agent",
-        "old": old.public_key.hex(), "new": new.public_key.hex(), "proposal": None, "signed_by": [old.key_id],
+        "height": 2,
+        "action_id": rekey("ada", "ada-2").action_id,
+        "agent_id": "ada",
+        "by": "agent",
+        "old": old.public_key.hex(),
+        "new": new.public_key.hex(),
+        "proposal": None,
+        "signed_by": [old.key_id],
     }
     assert (ban["new"], ban["by"], ban["proposal"]) == (None, "governance", 1)
     print_verification_report(report, pinned=False)
