@@ -86,7 +86,8 @@ class IssuerKeys:
         self._is_wanted.set()
         try:
             # A fetch may be running already, and ours then follows it.
-            return await asyncio.wait_for(waiter, 2 * FETCH_TIMEOUT_SECONDS + MIN_FETCH_INTERVAL_MS / 1000)
+            async with asyncio.timeout(2 * FETCH_TIMEOUT_SECONDS + MIN_FETCH_INTERVAL_MS / 1000):
+                return await waiter
         except TimeoutError:
             return False
         finally:
@@ -101,7 +102,8 @@ class IssuerKeys:
                 await self._update(rules)
                 continue
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._is_wanted.wait(), POLL_SECONDS)
+                async with asyncio.timeout(POLL_SECONDS):
+                    await self._is_wanted.wait()
 
     def _is_due(self, rules: PlayerRules) -> bool:
         if rules != self._attempted_rules:
