@@ -6,6 +6,7 @@ new key before the change is submitted, and never deletes one. After a crash at 
 
 from __future__ import annotations
 
+import functools
 import logging
 import os
 import re
@@ -134,7 +135,8 @@ class FileKeys:
 
     def may_be_changing(self) -> bool:
         """Return whether there is a next key."""
-        return bool(self._list(_NEXT))
+        directory = self.path.parent
+        return _has_next_keys(directory, directory.stat().st_mtime_ns) and bool(self._list(_NEXT))
 
     def prepare(self, key: Ed25519Signer | None) -> Ed25519Signer:
         """Store a next key durably."""
@@ -170,10 +172,19 @@ class FileKeys:
 
     def _list(self, stage: str) -> list[Path]:
         pattern = rf"{re.escape(self.path.stem)}\.{stage}-[0-9a-f]+{re.escape(self.path.suffix)}"
-        try:
-            return list_own(self.path.parent, pattern)
-        except PermissionError:  # keys cannot be replaced in a directory that cannot be listed, so it has no others
-            return []
+        return _list_files(self.path.parent, pattern)
+
+
+@functools.lru_cache(maxsize=16)  # ten thousand agents of one program would each list all their key files
+def _has_next_keys(directory: Path, _modified_ns: int) -> bool:
+    return bool(_list_files(directory, rf".*\.{_NEXT}-.*"))
+
+
+def _list_files(directory: Path, pattern: str) -> list[Path]:
+    try:
+        return list_own(directory, pattern)
+    except PermissionError:  # keys cannot be replaced in a directory that cannot be listed, so it has no others
+        return []
 
 
 def _load_usable(paths: list[Path]) -> Iterator[Ed25519Signer]:
