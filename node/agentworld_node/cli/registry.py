@@ -29,7 +29,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "join": "Join a shared world by invitation, and run your nodes",
     },
     "Act in a world": {
-        "keys": "Generate, show and list keys",
+        "keys": "Generate, show, replace and list keys",
         "submit": "Sign and submit actions",
         "head": "Show the latest block",
         "follow": "Stream blocks and their events",

@@ -12,8 +12,9 @@ import typer
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
 from agentworld_client.event_text import HIDDEN_KINDS
-from agentworld_client.events import as_fields, build_table
+from agentworld_client.events import build_table
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.columns import as_fields
 from agentworld_core.errors import InvalidField
 from agentworld_core.terminal import visible
 from agentworld_node.cli.app import app, command

@@ -16,7 +16,7 @@ from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_core.codec import decode_value
-from agentworld_core.errors import NotFound
+from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ids import check_id, is_id
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
@@ -212,7 +212,9 @@ async def view(
         agentworld inspect view ada --source game.tar --height 12
         agentworld inspect view ada --source game.tar --from 1 -o json
     """
-    if not agent_id and source is None:
+    if not agent_id and source is not None:
+        raise InvalidField("is required with --source", field="ID", remedy="give an agent ID")
+    if not agent_id:
         async with GatewayClient(gateway) as client:
             agent_id = require_agent_of_token(await identify_world(client), field="ID")
     check_id(agent_id, field="id")
