@@ -14,6 +14,7 @@ from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import CommitCertificate
 from agentworld_core.signing import Ed25519Signer, key_id_of, signed_bytes
+from agentworld_core.world.agent_keys import rekey_payload, rekey_proof_content
 from wirespec.archives import build_archive, two_blocks
 from wirespec.block_vectors import block_vectors, invalid_genesis_vectors
 from wirespec.edge_signatures import edge_signatures
@@ -62,6 +63,7 @@ def vectors() -> dict[str, Any]:
             for message in messages.values()
             for case, value in [*by_type[message.cls], ("the smallest valid message", smallest(message))]
         ],
+        "rekey": _rekey_vector(world.genesis.world_id),
         "unverifiable": list(invalid_signature_vectors(world)),
         "edge_signatures": list(edge_signatures()),
         "blocks": [encode(bundle).hex() for bundle in two_blocks(world)],
@@ -69,6 +71,19 @@ def vectors() -> dict[str, Any]:
         "wrong_genesis": list(invalid_genesis_vectors(world)),
         "archive": {"file": ARCHIVE, "archive_hash": content_id(build_archive(world))},
         "refusals": list(refusal_vectors(world)),
+    }
+
+
+def _rekey_vector(world_id: str) -> dict[str, str]:
+    """Return the vector in which the agent ada replaces the key named ada with the key named a."""
+    old_key = signer("ada").public_key
+    payload = rekey_payload(world_id, "ada", old_public_key=old_key, new_signer=signer("a"))
+    return {
+        "world_id": world_id,
+        "agent_id": "ada",
+        "old_public_key": old_key.hex(),
+        "signed_bytes": rekey_proof_content(world_id, "ada", old_key).hex(),
+        "payload_cbor": encode_value(payload).hex(),
     }
 
 

@@ -82,6 +82,11 @@ def is_banned(tree: Tree, agent_id: str) -> bool:
     return left is not None and left.is_banned
 
 
+def has_changed_own_key(tree: Tree, agent_id: str) -> bool:
+    """Return whether an agent has replaced its own key since it registered or governance last assigned one."""
+    return (KeyRecord.read(tree, agent_id) or KeyRecord()).changes > 0
+
+
 def _registration(draft: StateDraft, agent_id: str) -> AgentRecord | LeftRecord | None:
     return draft.record(AgentRecord, agent_id) or draft.record(LeftRecord, agent_id)
 

@@ -11,6 +11,7 @@ from agentworld_core.errors import AgentWorldError, Unauthorized
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_DELETE, OBJECT_UPDATE, parse_payload
+from agentworld_core.world.agent_keys import AGENT_REKEY, has_changed_own_key
 from agentworld_core.world.errors import ActionRefused
 from agentworld_core.world.events import OBJECT_CREATED, OBJECT_UPDATED
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
@@ -147,6 +148,8 @@ def _measure_each(
             payload = parse_payload(action, rules=rules)
         except ActionRefused:
             continue  # the gateway refuses it with a better message
+        if agent_id and action.action_kind == AGENT_REKEY and not has_changed_own_key(tree, agent_id):
+            continue  # a leaked key must be replaceable in a full world, and a player token has only one agent
         if not allows_objects and action.action_kind in _OBJECT_WRITES and not is_seal(payload):
             needs[action.action_id] = Unauthorized(
                 "is not available to players, because the rules of this world do not use objects",

@@ -142,3 +142,9 @@ def test_valid_patterns_build_without_a_warning():
     decorators = [f'@on("{kind}")\n' for kind in actions] + [f'@on_event("{kind}")\n' for kind in events]
     source = f"from agentworld import on, on_event\n{''.join(decorators)}def walk(state, action):\n    pass\n"
     build_script("town.py", source.encode())
+
+
+def test_a_rule_for_the_action_that_replaces_a_key_is_reported():
+    source = RULE.format(imports="", call="pass").replace("lake.fish", "agent.rekey")
+    with pytest.warns(UserWarning, match=r"never be called.*agent\.key_changed"):
+        build_script("lake.py", source.encode())

@@ -13,8 +13,10 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.mcp.quoting import describe_event
 from agentworld_client.mcp.transcript import Transcript
 from agentworld_client.mcp.watch import WorldWatch
+from agentworld_client.submit import Agent
 from agentworld_core.errors import Unauthorized
 from agentworld_core.signing import Ed25519Signer
+from agentworld_core.world.agent_keys import rekey_payload
 
 TOWN = """
 from agentworld import agent, agents, every_beat, near, on, on_event, refuse, remove, rows
@@ -152,3 +154,35 @@ async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_pat
             record.close()
         (sealed,) = await ada.client.state_entries("object/")
         assert sealed["value"]["data"]["lines"] == 2
+
+
+DICE = """
+from agentworld import choice, on
+
+@on("dice.roll")
+@on("agent.*")
+def roll(state, action):
+    state["calls"] = state.get("calls", 0) + 1
+    return [choice([1, 2, 3, 4, 5, 6]) for _ in range(9)]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fast", [False, True])
+def test_a_key_change_neither_reaches_the_rules_nor_changes_the_random_numbers(tmp_path, fast):
+    (script := tmp_path / "dice.py").write_text(DICE)
+    plain, changed = (World(script, seed=1, fast=fast) for _ in range(2))
+    ada, new_key = changed.agent("ada"), Ed25519Signer(bytes(range(32)))
+    expected = [plain.agent("ada").act("dice.roll").results for _ in range(2)]
+    first = ada.act("dice.roll").results
+    payload = rekey_payload(
+        changed.name, "ada", old_public_key=changed.value("agent/ada")["public_key"], new_signer=new_key
+    )
+    renewed = Agent(new_key, world_id=changed.name, actor_id="ada", clock=lambda: 0)
+    receipts = changed.step(
+        [ada.action("agent.rekey", **payload), ada.action("dice.roll"), renewed.act("dice.roll", {})]
+    )
+    assert [receipt.code for receipt in receipts] == ["", "unauthorized", ""]
+    assert [first, receipts[2].results] == expected
+    assert changed.module_state("dice") == plain.module_state("dice")
+    assert changed.verify()

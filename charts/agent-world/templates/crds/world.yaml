@@ -291,10 +291,9 @@ spec:
                       message: 'must set exactly one source: configMapKeyRef or blob'
                   rules:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
-                      to upgrade a running world. The default is the newest version, except on Kubernetes, where it is 3 if
-                      the image differs from the operator's and maxStateBytes, randomSeed and fuelLimit are omitted. Nodes
-                      that do not support the version exit with the error newer_format. Fixed when the world is created. The
-                      default for a new world is 5.
+                      to upgrade a running world. The default is the newest version. If the image differs from the operator's,
+                      it is 3, or 4 with maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit
+                      with the error newer_format. Fixed when the world is created. The default for a new world is 5.
                     type: integer
                     format: int32
                     minimum: 1

@@ -204,7 +204,7 @@ async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             ", ".join(
                 _signer_label(approval["approver"], approval["key_id"], parties) for approval in item["approvals"]
             ),
-            "\n".join(item["report"].get("changes", ["(no dry run yet)"])),
+            _summarize_changes(item["report"]),
             item["reason"],
         ]
         for item in documents
@@ -245,6 +245,14 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
     return Answer(
         {"proposal": number, **record, "changes": json_document(changes), "for_clients": for_clients}, print_text
     )
+
+
+def _summarize_changes(report: dict[str, Any]) -> str:
+    """Return the first change that a dry run has reported, and the number of the others."""
+    if not report:
+        return "no dry run yet"
+    changes: list[str] = report["changes"]
+    return f"{changes[0]}; {len(changes) - 1} more" if len(changes) > 1 else "".join(changes)
 
 
 def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:

@@ -13,12 +13,21 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_core.codec import Value, decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import MAX_STATE_BYTES, FirstState, embedded_state, export_fork_state
+from agentworld_core.ledger.block import execute
+from agentworld_core.ledger.fork_state import (
+    MAX_STATE_BYTES,
+    FirstState,
+    agent_keys_of,
+    embedded_state,
+    export_fork_state,
+    with_agent_keys,
+)
 from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, genesis_hash, genesis_state
 from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature
+from agentworld_core.world.agent_keys import is_banned
 from agentworld_core.world.modules import capacity
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_limit
 from agentworld_core.world.modules.fuel import fuel_limit_of
@@ -45,7 +54,7 @@ from agentworld_core.world.state import (
     read_meta,
 )
 from tests.solo import solo_block
-from tests.unit.core.ledger.chains import Chain, make_genesis
+from tests.unit.core.ledger.chains import Chain, commit_agent_keys, header, make_batch, make_genesis
 from tests.unit.core.ledger.test_genesis_modules import CODE, a_sandbox, module_manifest, padded_code
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
 from tests.unit.core.membership.worlds import signer
@@ -331,3 +340,14 @@ def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(
         with pytest.raises(InvalidField, match=r"^modules: ") as caught:
             check_genesis(add_signature(wrong, signer("new-gov")))
         assert str(caught.value) == text_snapshot
+
+
+def test_a_fork_keeps_a_ban_even_if_it_replaces_all_keys_and_deletes_the_remaining_objects() -> None:
+    parent = Chain()
+    parent.commit(register("ada"), register("eve"), action("eve", "object.create", {"object_id": "a", "data": 1}, 1))
+    commit_agent_keys(parent, {"eve": None})
+    first = with_agent_keys(export_fork_state(parent.state), dict.fromkeys(agent_keys_of(parent.state.tree), bytes(32)))
+    fork = Chain(fork_genesis(first))
+    assert (is_banned(fork.state.tree, "eve"), fork.state.tree.get(b"object/a") is None) == (True, False)
+    execution = execute(fork.state, make_batch(fork.state), header(fork.state))
+    assert execution.tree.get(b"object/a") is None

@@ -22,6 +22,7 @@ from agentworld_core.codec import encode
 from agentworld_core.errors import Busy
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering.rate import RateLimit
+from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
 from agentworld_core.world.modules.capacity import state_size
 from agentworld_node.api import budget, limits, rate_limits
 from agentworld_node.api.budget import Account, MemoryBudget
@@ -36,7 +37,7 @@ from agentworld_node.supervisor.share_proxy import ShareProxy
 from agentworld_sandbox import WasmSandbox
 from tests.prerequisites import needs_linux
 from tests.unit.node.api.test_rate_limits import clock, posted
-from tests.unit.node.material import PARAMETERS, Material, agent, registrations, signer
+from tests.unit.node.material import PARAMETERS, WORLD, Agent, Material, agent, registrations, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.waiting import eventually
 
@@ -331,6 +332,26 @@ class TestStateOfSharedToken:
             assert (codes[0], codes[-1]) == ("ok", "reserved")
             assert state_size(node.node.ledger.chain.tree) <= STATE_LIMIT * 7 // 8
             assert await outcomes(node, "ada", [register(agent("ada"))]) == ["ok"]
+
+    async def test_a_ticket_replaces_its_key_once_in_a_nearly_full_state(self, tmp_path: Path) -> None:
+        eve, renewed = agent("eve"), Agent(signer("eve-2"), world_id=WORLD, actor_id="eve")
+        joining = register(eve)
+        first, second = (
+            old.act(AGENT_REKEY, rekey_payload(WORLD, "eve", old_public_key=old.signer.public_key, new_signer=new))
+            for old, new in ((eve, renewed.signer), (renewed, signer("eve-3")))
+        )
+        ballast = agent("bob")
+        async with small_world(tmp_path) as node:
+            await outcomes(
+                node, "team", [register(ballast), *(create(ballast, f"o{n}", "x" * 16_000) for n in range(15))]
+            )
+            await outcomes(node, "eve", [joining])
+            attempts = (("players", first), ("eve", first), ("eve", second))
+            assert [await outcomes(node, token, [action]) for token, action in attempts] == [
+                ["reserved"],
+                ["ok"],
+                ["reserved"],
+            ]
 
     async def test_a_committed_action_gets_its_receipt_although_there_is_no_room_now(self, tmp_path: Path) -> None:
         eve = agent("eve")

@@ -13,12 +13,14 @@ from agentworld_core.world import agent_keys, sweep
 from agentworld_core.world.actions import ActorCache, check_admission, parse_payload
 from agentworld_core.world.agent_keys import AGENT_REKEY, KeyRecord, is_banned, read_registration, rekey_payload
 from agentworld_core.world.kernel import replay_events, step
+from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_size
 from agentworld_core.world.modules.governance import Governance
+from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_records import read_manifest
 from agentworld_core.world.state import AGENT_KEYS, MAX_NONCE, AgentCount, AgentRecord
 from tests.unit.core.world.agents import WORLD, action, signer
-from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, kinds, payload_of
+from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, payload_of
 
 
 def world_with(*names, rules=AGENT_KEYS):
@@ -314,6 +316,26 @@ def test_the_objects_of_banned_agents_are_deleted_over_several_blocks_except_a_f
     kept = [*(f"o{n}-ada" for n in range(7)), *(f"record-{n}" for n in range(1, 5))]
     assert [*records_under(world, "object/")] == kept
     assert replay_events(world.first, world.events) == world.tree
+
+
+def test_the_deletion_of_objects_leaves_half_of_the_fuel_to_the_actions(monkeypatch):
+    monkeypatch.setattr(execution, "STEP_FUEL", 4 * 10**6)
+    world = world_with("ada", "eve")
+    create_objects(world, "eve", [f"o{n}" for n in range(5)])
+
+    def run_out_of_fuel(_given):
+        raise CallFailed("out_of_fuel", "")
+
+    world.install(
+        "law", run_out_of_fuel, subscriptions=[{"event_kinds": ["object.deleted"]}], limits={**LIMITS, "max_gas": 10**6}
+    )
+    world.decide({"agent_keys": {"eve": None}})
+    results = [world.move("ada") for _ in range(3)]
+    assert [(kinds(result).count("object.deleted"), result.exhausted) for result in results] == [
+        (2, False),
+        (2, False),
+        (1, False),
+    ]
 
 
 def test_lifting_a_ban_stops_the_deletion_of_objects(monkeypatch):

@@ -324,8 +324,9 @@ def test_a_proposal_assigns_a_key_and_bans_an_agent_whose_objects_vanish_in_an_i
     file.write_text(json.dumps({"agent_keys": {"ada": key.hex(), "eve": None}}))
     done("proposal", "create", file, *gov)
     assert done("proposal", "show", 1)["changes"] == json.loads(file.read_text())
-    for words in (("show", 1), ("dry-run", 1, *gov), ("list",), ("approve", 1, "--agent", "second", *gov)):
+    for words in (("show", 1), ("dry-run", 1, *gov), ("approve", 1, "--agent", "second", *gov)):
         assert "bans the agent" in " ".join(invoke("proposal", *words).output.split()), words
+    assert "as the agent ada; 1 more" in " ".join(invoke("proposal", "list").output.split())
     done("proposal", "apply", 1, *gov)
     background.do(eventually(lambda: node.ledger.chain.tree.get(b"object/a") is None))
     tree = node.ledger.chain.tree
