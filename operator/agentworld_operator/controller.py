@@ -423,6 +423,7 @@ class Controller:
         self._failing_since.pop(key, None)
         self._last_reconciles.pop(key, None)
         self._contexts.pop(key, None)
+        self._agent_keys.forget(key)
 
     async def _poll_world(self, key: WorldKey, last: _LastReconcile) -> None:
         """Poll one World, and queue it if its observed state differs from that of its last reconcile."""

@@ -59,15 +59,15 @@ def ready_condition(outcome: KeyChange | Blocked) -> Condition:
         return false(READY, outcome.reason, outcome.message)
     message = _describe(outcome)
     if not outcome.agent.has_registered:
-        # The hint comes first, because the message may end with a command.
-        message = f"{describe_unregistered(outcome.request.agent_id)}; {message}"
-    create = true if outcome.is_done else false
-    return create(READY, outcome.reason, message)
+        hint = describe_unregistered(outcome.request.agent_id)
+        # The message of a pending change may end with a command.
+        message = f"{message}; {hint}" if outcome.is_done else f"{hint}; {message}"
+    return true(READY, outcome.reason, message) if outcome.is_done else false(READY, outcome.reason, message)
 
 
 def describe_unregistered(agent_id: str) -> str:
     """Return the hint that an ID may be mistyped."""
-    return f"no agent has registered as {agent_id}, so check spec.agentId"
+    return f"no agent has registered as {agent_id} (if that is unexpected, check spec.agentId)"
 
 
 def _describe(change: KeyChange) -> str:

@@ -60,6 +60,11 @@ class AgentKeyController:
         if key in self._unsettled:
             self.queue.add(key)
 
+    def forget(self, key: _Key) -> None:
+        """Drop the memory of a World that was deleted, or that another operator manages."""
+        self._unsettled.discard(key)
+        self._assigners.pop(key, None)
+
     async def _reconcile(self, key: _Key) -> float | None:
         namespace, name = key
         # A request that arrives from here on adds the World again.

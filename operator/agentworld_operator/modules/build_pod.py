@@ -12,7 +12,7 @@ from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import build_arguments
-from agentworld_control.modules.status import Blocked
+from agentworld_control.proposals.status import Blocked
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import World, WorldModule
 from agentworld_operator.modules.store import module_metadata

@@ -163,6 +163,13 @@ async def test_settled_keys_are_checked_only_after_an_edit_or_a_relist(harness: 
     assert [await is_checked(), await is_checked()] == [True, False]
 
 
+async def test_a_standby_operator_keeps_no_memory_of_events(harness: Harness) -> None:
+    operator = Controller(harness.context)
+    operator.on_event("World", "ADDED", harness.kube.read("World", "aurora"))
+    await operator._reconcile(KEY)
+    assert not operator._agent_keys._unsettled
+
+
 @pytest.mark.parametrize("status", [403, 404])
 async def test_a_missing_crd_stops_neither_worlds_nor_modules(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, status: int
