@@ -28,6 +28,7 @@ TESTED_ELSEWHERE = (
     "agentKeySecrets",
     "consensus.faultModel",
     "deletionPolicy",
+    "gateway.access.players",
     "genesis.modules",
     "genesis.state",
     "governance.rules",
@@ -41,6 +42,7 @@ TESTED_ELSEWHERE = (
 """Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
 SKIPPED_WHILE_RUNNING = (
+    "gateway.access.players",
     "gateway.tls",
     "governance.threshold",
     "observers.service.peerPort",

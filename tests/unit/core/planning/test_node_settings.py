@@ -68,6 +68,8 @@ def spec_and_settings(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
 @pytest.mark.parametrize("section", SECTIONS)
 def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
     for path, choices in itertools.groupby(values(fields_of(WorldSpec)[section].check, section), lambda item: item[0]):
+        if path.startswith("gateway.access.players"):
+            continue  # it needs a field of another section, and reaches the nodes in their access file
         required, reached = REQUIRED_WITH.get(path, {}), 0
         unset = getattr(world(**{section: required}).spec, section)
         for _, value in choices:

@@ -52,7 +52,9 @@ def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: py
 def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
     with console.capture() as captured:
-        print_links({"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}, has_secrets=False)
+        print_links(
+            {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}, has_secrets=False, has_tickets=False
+        )
     assert "192.168.1.5, the address of wlp3s0" in captured.get()
     assert "agentworld share --at 10.8.0.2  # office, a VPN" in captured.get()
 
