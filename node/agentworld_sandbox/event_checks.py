@@ -8,8 +8,9 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.ids import KIND_LENGTH, is_kind
-from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED, AGENT_REKEY
+from agentworld_core.world.agent_keys import AGENT_REKEY
 from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
+from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
 from agentworld_core.world.modules.output import is_kernel_kind
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.rule_schema import script_error

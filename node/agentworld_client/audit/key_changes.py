@@ -8,7 +8,7 @@ from typing import Any, cast
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.block import Execution
 from agentworld_core.signing import key_id_of
-from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED
+from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
 from agentworld_core.world.modules.state_records import ProposalRecord
 from agentworld_core.world.tree import Tree
 

@@ -8,7 +8,9 @@ from agentworld_client.governance import read_record
 from agentworld_client.status import NodeStatus
 from agentworld_control.agent_keys.requests import Request
 from agentworld_core.dataclass import dataclass
-from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED, BY_GOVERNANCE, KeyRecord
+from agentworld_core.world.agent_keys import KeyRecord
+from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
+from agentworld_core.world.modules.key_assignments import BY_GOVERNANCE
 from agentworld_core.world.state import AgentRecord, LeftRecord
 
 MAX_SEARCHED_BLOCKS = 100_000

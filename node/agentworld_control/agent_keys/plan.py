@@ -30,8 +30,8 @@ from agentworld_control.proposals.plan import (
 )
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
-from agentworld_core.world.agent_keys import MAX_ASSIGNMENTS
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS, PROPOSAL_CREATE
+from agentworld_core.world.modules.key_assignments import MAX_ASSIGNMENTS
 from agentworld_core.world.modules.state_records import APPLIED, ProposalRecord
 
 HELPER_PREFIX = "keys-"

@@ -15,7 +15,7 @@ from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import check_standalone, replay_bundle
 from agentworld_core.messages import BlockBundle, Proposal, Vote
-from agentworld_core.world.agent_keys import AGENT_KEY_CHANGED
+from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.block_sync import SMALL_LAG
 from tests.simulation.kernel import Violation

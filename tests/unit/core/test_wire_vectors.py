@@ -300,3 +300,11 @@ def test_id_patterns_in_the_docs_match_the_code() -> None:
         "content id": ids._HASH.pattern,
         "key id": ids._KEY_ID.pattern,
     }
+
+
+def test_the_proof_of_a_key_change_is_the_new_keys_signature_of_the_documented_bytes() -> None:
+    vector = FILE["rekey"]
+    parts = [vector["world_id"], vector["agent_id"], bytes.fromhex(vector["old_public_key"])]
+    signed = b"agentworld/v1/rekey\0" + cbor2.dumps(parts)
+    payload = cbor2.loads(bytes.fromhex(vector["payload_cbor"]))
+    assert VerifyKey(payload["public_key"]).verify(signed, payload["proof"]).hex() == vector["signed_bytes"]

@@ -13,10 +13,15 @@ from typing import TypeVar
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.agent_keys import Assignment, assignment_error, assignment_warning, parse_assignments
 from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, read_artifact
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit, limit_of
 from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
+from agentworld_core.world.modules.key_assignments import (
+    Assignment,
+    assignment_error,
+    assignment_warning,
+    parse_assignments,
+)
 from agentworld_core.world.modules.manifest import INTERFACE_VERSION, SYSTEM_LIMITS, ModuleManifest, parse_manifest
 from agentworld_core.world.modules.parsing import (
     RESERVED_KEY,

@@ -25,7 +25,6 @@ from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import is_key_id
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of, signed_bytes, verify_bytes
-from agentworld_core.world.agent_keys import assignment_events
 from agentworld_core.world.errors import ActionRefused
 from agentworld_core.world.modules import apply as events
 from agentworld_core.world.modules.apply import (
@@ -45,6 +44,7 @@ from agentworld_core.world.modules.change_sets import (
     administrators,
     parse_changes,
 )
+from agentworld_core.world.modules.key_assignments import assignment_events
 from agentworld_core.world.modules.parsing import (
     check_size,
     expect_choice,

@@ -80,6 +80,13 @@ def expect_text(value: Value, field: str, *, maximum: int, minimum: int = 0) -> 
     return value
 
 
+def expect_bytes(value: Value, field: str, *, length: int) -> bytes:
+    """Return the value if it is a byte string of this length. Raises InvalidField otherwise."""
+    if not isinstance(value, bytes) or len(value) != length:
+        raise InvalidField(f"must be {length} bytes", field=field)
+    return value
+
+
 def expect_int(value: Value, field: str, *, maximum: int, minimum: int = 0) -> int:
     """Return the value if it is an integer from ``minimum`` to ``maximum``. Raises InvalidField otherwise."""
     if type(value) is not int or not minimum <= value <= maximum:
