@@ -188,6 +188,23 @@ class Chromium(Page):
         for kind in ("keyDown", "keyUp"):
             await self.call("Input.dispatchKeyEvent", type=kind, key=key, code=key)
 
+    @contextlib.asynccontextmanager
+    async def another_tab(self) -> AsyncIterator[Chromium]:
+        """Open a tab that shares this tab's profile. It gets a window of its own, so that both tabs stay visible."""
+        target = await self.call("Target.createTarget", url="about:blank", newWindow=True)
+        host, port = self._socket.get_extra_info("peername")
+        async with (
+            aiohttp.ClientSession() as session,
+            session.ws_connect(f"ws://{host}:{port}/devtools/page/{target['targetId']}", max_msg_size=0) as socket,
+        ):
+            tab = Chromium(socket)
+            tab.problems = self.problems
+            reading = asyncio.create_task(tab.read())
+            await tab.begin()
+            yield tab
+            reading.cancel()
+        await self.call("Target.closeTarget", **target)
+
     async def give(self, selector: str, file: Path) -> None:
         """Select a file in a file input."""
         root = (await self.call("DOM.getDocument"))["root"]["nodeId"]

@@ -3,7 +3,8 @@
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 /**
@@ -86,6 +87,20 @@ export function follow({ gateway, from, kind, agent, signal, patience, token, ca
     signal?: AbortSignal;
     patience?: number;
 }): AsyncGenerator<BlockEvents, void, void>;
+/**
+ * Create an agent whose key is stored. After an interrupted `rekey`, it gets the key that the ledger has.
+ *
+ * The gateway names the world and, for a player token, the agent's `id`. In Node.js, the key is in `keyFile`. In a
+ * browser, it is in IndexedDB. A missing key is generated. Throws GatewayError.
+ * @template [Actions=Record<string, Record<string, any>>]
+ * @param {Credentials & { gateway?: string, id?: string, keyFile?: string }} [who]
+ * @returns {Promise<Agent<Actions>>}
+ */
+export function connect<Actions = Record<string, Record<string, any>>>({ gateway, id, keyFile, token, ca }?: Credentials & {
+    gateway?: string;
+    id?: string;
+    keyFile?: string;
+}): Promise<Agent<Actions>>;
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 /**
  * The outcome of a committed action. `results` holds the values that modules returned for it.
@@ -115,12 +130,13 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
     key: PrivateKey;
     /** @type {Uint8Array} */
     publicKey: Uint8Array;
+    /** @type {string} */
     gateway: string;
     /** @type {Credentials} */
     credentials: Credentials;
     nonce: number;
     /**
-     * Sign an action without submitting it. It can be submitted at any time within ten minutes.
+     * Sign an action without submitting it. It can be submitted at any time within ten minutes, or until `rekey`.
      * @template {keyof Actions & string} Kind
      * @param {Kind} kind
      * @param {Actions[Kind]} payload
@@ -147,6 +163,17 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      * @returns {Promise<Receipt>}
      */
     act<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<Receipt>;
+    /**
+     * Replace the agent's key. The agent keeps its id, state and rows. This needs protocol version 5.
+     *
+     * An agent from `connect` generates the new key, and stores it before it submits the change. After a crash at any
+     * step, `connect` finds the key that the ledger has. For any other agent, pass a `newKey` that you have stored.
+     * Earlier actions are completed first, and later ones are signed with the new key. Throws GatewayError, and the same
+     * errors as `act`. It is safe to call it again after an error.
+     * @param {Key} [newKey]
+     * @returns {Promise<void>}
+     */
+    rekey(newKey?: Key): Promise<void>;
     /**
      * Leave the world. Throws the same errors as `act`. The agent can rejoin with `agent.register`.
      * @returns {Promise<Receipt>}
@@ -232,6 +259,7 @@ export class Prover {
      */
     constructor(genesisHash: string, gateway?: string, { token, ca }?: Credentials);
     genesisHash: string;
+    /** @type {string} */
     gateway: string;
     /**
      * Fetch and verify the latest block that the gateway reports. Returns null if there is no block yet.
@@ -272,7 +300,8 @@ export class Prover {
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
  */
 export type Credentials = {
     token?: string | (() => string | Promise<string>);
@@ -338,6 +367,8 @@ export type Bundle = {
 };
 /**
  * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ *
+ * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  */
 export type PlayerWorld = {
     world_id: string;
@@ -349,6 +380,7 @@ export type PlayerWorld = {
     now_ms: number;
     paused: boolean;
     description: any;
+    agent_id?: string;
 };
 /**
  * An agent's view of the world after the block at `height`.

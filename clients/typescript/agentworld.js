@@ -720,15 +720,34 @@ function inWords({ field, message, remedy }) {
   return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
 }
 
-// The bearer token and the CA of a request, and their defaults from the environment of Node.js.
+// The bearer token and the trusted certificates of a request: from options, from a link, or from the environment.
 
 
 const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
 const NULL_BODY_STATUSES = [204, 205, 304];
 const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
+const MAX_TOKEN_LENGTH = 8000;
+// A path may follow the token, because callers append one to the address of their gateway.
+const TOKEN_LINK = /^(?<base>[^#]*?)\/?#token=(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
+
+/** Split an address such as URL/#token=TOKEN into the `address` without the token, and the `token` if there is one. */
+function splitTokenLink(address) {
+  const { base, token, path = "/" } = String(address).trim().match(TOKEN_LINK)?.groups ?? {};
+  return token === undefined ? { address } : { address: base + path, token: unescapeToken(token) };
+}
+
+/** Decode the percent escapes of a token from a link. */
+function unescapeToken(token) {
+  try {
+    return decodeURIComponent(token);
+  } catch {
+    return token; // the token contains a percent sign that is not an escape
+  }
+}
 
 /** Return the token of the environment for a request to `url`, or "". A token file is read for every request. */
 function environmentToken(url) {
@@ -772,9 +791,45 @@ async function resolveToken(token) {
     throw Object.assign(new AccessDenied(`the token is not available: ${cause?.message ?? cause}`, error), { cause });
   }
   const text = typeof value === "string" ? unquote(unquote(value).replace(PASTED_PREFIX, "")) : null;
-  if (text !== null && /^[!-~]{0,1024}$/.test(text)) return text;
-  const message = "the token must be a string of up to 1024 visible ASCII characters without spaces; copy it again";
+  if (text !== null && text.length <= MAX_TOKEN_LENGTH && /^[!-~]*$/.test(text)) return text;
+  const format = `a string of up to ${MAX_TOKEN_LENGTH} visible ASCII characters without spaces`;
+  const message = `the token must be ${format}; copy it again`;
   throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
+}
+
+/**
+ * Return the TLS options for a URL, or null if `fetch` and the system's CAs are to be used. Throws GatewayError.
+ *
+ * A share link pins a certificate by its fingerprint. A browser cannot check that, and asks its user instead.
+ */
+function resolveTrust(url, ca, signal) {
+  if (!url.startsWith("https:")) return null;
+  const { fingerprint } = new URL(url).pathname.match(PINNED_LINK)?.groups ?? {};
+  if (fingerprint && globalThis.process?.getBuiltinModule)
+    return { defaultPort: 443, createConnection: (target, done) => connectPinned(target, fingerprint, signal, done) };
+  const pem = resolveCa(ca);
+  // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
+  return pem ? { ca: pem, rejectUnauthorized: true, allowPartialTrustChain: true } : null;
+}
+
+/** Open a TLS connection, and pass it to `done` only if the certificate matches, so that no secret is sent before. */
+function connectPinned({ host, port }, fingerprint, signal, done) {
+  const socket = builtinModule("node:tls", "gateway").connect({ host, port, rejectUnauthorized: false });
+  const abort = () => socket.destroy(new Error("the connection was not established"));
+  const finish = (error) => {
+    signal?.removeEventListener("abort", abort);
+    socket.off("error", finish).off("timeout", abort);
+    if (error) socket.destroy();
+    done(error, socket);
+  };
+  signal?.addEventListener("abort", abort);
+  socket.setTimeout(SOCKET_IDLE_TIMEOUT_MS).on("timeout", abort).on("error", finish);
+  socket.once("secureConnect", () => {
+    const digest = builtinModule("node:crypto", "gateway").createHash("sha256");
+    const matches = digest.update(socket.getPeerCertificate().raw ?? "").digest("base64url") === fingerprint;
+    const mismatch = { code: "CERT_NOT_PINNED", message: "it does not match the fingerprint in the link" };
+    finish(matches ? null : Object.assign(new Error(), mismatch));
+  });
 }
 
 /** Return the PEM text of the option `ca` or its default, or "" for the system's CAs. Throws GatewayError. */
@@ -791,14 +846,12 @@ function resolveCa(ca) {
 }
 
 /**
- * Send a request like `fetch`, but trust only the certificates in `ca`, and never follow a redirect.
+ * Send a request like `fetch`, but with the TLS options `trust`, and never follow a redirect.
  *
  * The `fetch` of Node.js takes a CA only through a package that would become a dependency.
  */
-function fetchWithCa(url, ca, { method, headers, body, signal }) {
+function fetchWithTrust(url, trust, { method, headers, body, signal }) {
   return new Promise((resolve, reject) => {
-    // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
-    const trust = { ca, rejectUnauthorized: true, allowPartialTrustChain: true };
     const options = { method, headers, signal, ...trust, timeout: SOCKET_IDLE_TIMEOUT_MS };
     const outgoing = builtinModule("node:https", "ca").request(url, options);
     outgoing.on("error", reject).on("timeout", () => outgoing.destroy(new Error("the connection timed out")));
@@ -821,8 +874,10 @@ function fetchWithCa(url, ca, { method, headers, body, signal }) {
 
 
 const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
-// A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's role.
-const ROLE_REASONS = ["insufficient_role", "internal_route", "player_role"];
+// A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's token.
+const TOKEN_REASONS = [
+  "insufficient_role", "internal_route", "player_role", "other_agent", "agent_banned", "claims_mismatch",
+];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
@@ -858,23 +913,34 @@ function resolveUrl(address) {
 /**
  * Send an HTTP request and return the successful response, or throw GatewayError.
  *
- * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times. A
- * denied request is retried once, and only if the token has changed in the meantime.
+ * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
+ * `onRetry` is called with each such error. A denied request is retried once, and only if the token has changed in the
+ * meantime.
  */
-async function request(address, accept, { headers = {}, token, ca, ...options } = {}) {
+async function request(link, accept, { headers = {}, token, ca, onRetry, ...options } = {}) {
+  const { address, token: linkToken } = splitTokenLink(link);
   const url = resolveUrl(address);
   if (!/^https?:/.test(url)) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  token ??= () => environmentToken(url);
-  const trustedCa = url.startsWith("https:") ? resolveCa(ca) : "";
+  token ??= linkToken ?? (() => environmentToken(url));
+  const trust = resolveTrust(url, ca, options.signal);
+  let sentToken;
+  const attempt = async () => {
+    sentToken = await resolveToken(token);
+    return send(url, sentToken, trust, { headers: { Accept: accept, ...headers }, ...options });
+  };
   for (let [lastMessage, retries, wasDenied] = ["", 0, false]; ; retries++) {
-    const sentToken = await resolveToken(token);
-    const response = await send(url, sentToken, trustedCa, { headers: { Accept: accept, ...headers }, ...options });
+    // A gateway cuts a waiting request when its token expires. The second attempt carries the renewed token, or learns
+    // the reason. Any request may be repeated, because an action is executed at most once.
+    const response = await attempt().catch((error) => {
+      if (options.signal?.aborted || !error.retryable) throw error;
+      return attempt();
+    });
     if (response.ok) return response;
     const { error, status } = (await response.json().catch(() => null)) ?? {};
-    const denial = parseDenial(response.status, error);
+    const denial = parseDenial(response.status, error, url);
     if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
     wasDenied = Boolean(denial);
     if (denial) continue;
@@ -884,21 +950,22 @@ async function request(address, accept, { headers = {}, token, ca, ...options } 
     // of time. Neither should use up the retries.
     if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
     if (!error?.retry_after_ms || retries >= MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
+    onRetry?.(new GatewayError(message, error));
     await sleep(error.retry_after_ms);
   }
 }
 
 /** Send one request and return its response, whatever the status. Throws GatewayError if there is none. */
-async function send(url, token, ca, options) {
+async function send(url, token, trust, options) {
   // A redirect is not followed, because it could lead to another origin, which must not get the token.
   if (token)
     options = { ...options, redirect: "manual", headers: { ...options.headers, Authorization: `Bearer ${token}` } };
-  const response = await (ca ? fetchWithCa(url, ca, options) : fetch(url, options)).catch((error) => {
+  const response = await (trust ? fetchWithTrust(url, trust, options) : fetch(url, options)).catch((error) => {
     if (options.signal?.aborted) throw options.signal.reason;
     throw describeConnectionFailure(error.cause ?? error);
   });
   const isRedirect = response.type === "opaqueredirect" || (response.status >= 300 && response.status < 400);
-  if (!isRedirect || !(token || ca)) return response;
+  if (!isRedirect || !(token || trust)) return response;
   await response.body?.cancel();
   const message = "the gateway redirected a request with credentials; use the URL that it redirects to as the gateway";
   throw new GatewayError(message, { retryable: false });
@@ -910,19 +977,21 @@ function describeConnectionFailure({ code, message }) {
   let remedy = "set AGENTWORLD_CA_FILE or the option ca to the certificate of the CA that signed it";
   if (code === "UNABLE_TO_GET_ISSUER_CERT") remedy = "add the root CA to AGENTWORLD_CA_FILE or the option ca";
   if (code === "ERR_TLS_CERT_ALTNAME_INVALID") remedy = "use a host name that the certificate lists";
+  if (code === "CERT_NOT_PINNED") remedy = "ask the host for a new link";
   if (/EXPIRED|NOT_YET_VALID/.test(code)) remedy = "check this machine's clock, or have the certificate renewed";
   return new GatewayError(`the gateway's certificate is not trusted: ${message}; ${remedy}`, { retryable: false });
 }
 
 /** Return the AccessDenied for an error response, or null if the response is not about the client's credentials. */
-function parseDenial(httpStatus, error) {
+function parseDenial(httpStatus, error, url) {
   if (httpStatus !== 401 && httpStatus !== 403) return null;
   if (!error?.code || !error.message) {
     const message = `the gateway or a proxy returned HTTP ${httpStatus}; check the credentials that it needs`;
     return new AccessDenied(message, { code: httpStatus === 401 ? "unauthenticated" : "unauthorized" });
   }
-  if (httpStatus === 403 && !ROLE_REASONS.includes(error.reason)) return null;
-  const remedy = error.reason === "missing_token" ? "pass the option token, or set AGENTWORLD_TOKEN" : error.remedy;
+  if (httpStatus === 403 && !TOKEN_REASONS.includes(error.reason)) return null;
+  const lacksOption = error.reason === "missing_token" && !url.includes("/invite/"); // a guest needs another link
+  const remedy = lacksOption ? "pass the option token, or set AGENTWORLD_TOKEN" : error.remedy;
   return new AccessDenied(inWords({ ...error, remedy }), error);
 }
 
@@ -952,12 +1021,15 @@ const READ_TIMEOUT_MS = 30_000; // in addition to the time for which a request a
 const EVENT_WAIT_SECONDS = 20;
 const EVENT_RETRY_DELAY_MS = 1000;
 const ROW_PAGE_SIZE = 256;
+const MAX_KEY_CHANGES = 16; // during one read
 
 /**
  * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ *
+ * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  * @typedef {{
  *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
- *   now_ms: number, paused: boolean, description: any,
+ *   now_ms: number, paused: boolean, description: any, agent_id?: string,
  * }} PlayerWorld
  */
 
@@ -1003,8 +1075,35 @@ function readPlayerRoute(gateway, route, query, { signal, ...options }) {
 
 const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
 
-/** Send a request that is signed with an agent's key, and return the parsed JSON. */
+/**
+ * For each agent with stored keys, a function that is called with a public key that the gateway has rejected.
+ *
+ * It switches the agent to the stored key that the ledger has, and returns whether that is another key.
+ */
+const keyRecoveries = new WeakMap();
+
+/** Send a request that is signed with an agent's key, and return the parsed JSON. It follows a change of the key. */
 async function readSigned(agent, route, query, signal) {
+  for (let keyChanges = 0; ; keyChanges++) {
+    const signer = { ...agent };
+    try {
+      return await readWithKey(signer, route, query, signal);
+    } catch (error) {
+      if (error.reason !== "wrong_key" || keyChanges === MAX_KEY_CHANGES) throw error;
+      if (!(await keyRecoveries.get(agent)?.(signer.publicKey))) throw error;
+    }
+  }
+}
+
+/** Return the gateway's record of an agent, or null if the agent's id belongs to another key than the given one. */
+function readRecord(agent, { key, publicKey }) {
+  return readWithKey({ ...agent, key, publicKey }, "agent", {}).catch((error) => {
+    if (error.reason === "wrong_key") return null;
+    throw error;
+  });
+}
+
+async function readWithKey(agent, route, query, signal) {
   try {
     return await signAndRead(agent, route, query, signal);
   } catch (error) {
@@ -1102,6 +1201,371 @@ async function* readInbox(agent, signal) {
   }
 }
 
+// Submit an agent's actions in the order of the calls, also across a change of its key.
+//
+// A world refuses an action that arrives after one with a higher nonce, or after its key was replaced. Each agent
+// therefore has a queue. An action is posted once the previous one has reached the gateway. A key change waits for the
+// outcome of all earlier actions, and later actions are signed only after it has ended.
+
+
+const noop = () => {};
+const queues = new WeakMap();
+
+/**
+ * Return an agent's queue. Its promises never reject.
+ *
+ * `keyReady` resolves when a new action may be signed, and `idle` when everything in the queue has an outcome. `last`
+ * is the most recent submission.
+ */
+function queueOf(agent) {
+  if (!queues.has(agent)) queues.set(agent, { keyReady: Promise.resolve(), idle: Promise.resolve(), last: null });
+  return queues.get(agent);
+}
+
+/** Make the agent's next key change wait for `outcome`, and return `outcome`. */
+function trackOutcome(agent, outcome) {
+  const queue = queueOf(agent);
+  queue.idle = Promise.allSettled([queue.idle, outcome]).then(noop);
+  return outcome;
+}
+
+/** Delay the signing of new actions until everything that is now in the agent's queue has an outcome. */
+function holdNewActions(agent) {
+  const queue = queueOf(agent);
+  queue.keyReady = queue.idle;
+}
+
+/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
+function prepareAction(agent, kind, payload) {
+  const { world, id, key, publicKey } = agent;
+  const time = Date.now();
+  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
+  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
+}
+
+/**
+ * Submit an action once the agent's previous action has reached the gateway, and return its receipt.
+ *
+ * `pendingAction` is a promise of the signed action.
+ */
+async function submitInOrder(agent, pendingAction) {
+  const queue = queueOf(agent);
+  const previousDelivered = Promise.resolve(queue.last?.ensureDelivered());
+  // The request below returns only when the action is committed, which is too long for the next action to wait. The
+  // next action therefore posts this one again without waiting for a block. Duplicates are executed only once.
+  const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
+  const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
+  queue.last = submission;
+  try {
+    // Wait for the previous action even if signing fails, or the next action could overtake it.
+    await Promise.allSettled([pendingAction, previousDelivered]);
+    return await submitAndWait(agent, await pendingAction);
+  } finally {
+    submission.ensureDelivered = noop;
+  }
+}
+
+/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
+async function submitAndWait(agent, action) {
+  let receipt;
+  try {
+    receipt = await postAction(agent, action, "?wait=committed");
+  } catch (error) {
+    if (error instanceof AccessDenied) throw Object.assign(error, { action });
+    if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
+    throw new OutcomeUnknown(error.message, action);
+  }
+  if (!receipt.ok) throw new ActionNotTaken(`refused: ${receipt.message}`, receipt.code);
+  return receipt;
+}
+
+async function postAction({ gateway, credentials }, { bytes }, query) {
+  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
+  return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
+}
+
+// The keys of an agent in files, for Node.js. The Python client and the CLI use the same files.
+//
+// Beside a key file such as ada.pem, ada.next-KEY_ID.pem holds a key that has been offered to the world. It stays if
+// its change was interrupted, because that may still be committed. ada.previous-KEY_ID.pem holds a replaced key, which
+// other agents, forks and restored backups may still have.
+
+
+/** Return the store of the keys in a file and beside it. rekey.js describes the methods. */
+function createFileKeyStore(keyFile) {
+  const [fs, paths] = ["node:fs", "node:path"].map((name) => builtinModule(name, "keyFile"));
+  let path = paths.resolve(keyFile);
+  const readPem = (file) => fs.readFileSync(file, "utf8");
+  const sidePrefix = (stage) => `${paths.parse(path).name}.${stage}-`;
+  const sidePath = (stage, { publicKey }) =>
+    paths.join(paths.dirname(path), sidePrefix(stage) + contentId(publicKey).slice(0, 32) + paths.extname(path));
+
+  async function readSideKeys(stage) {
+    const isSideFile = (name) => name.startsWith(sidePrefix(stage)) && name.endsWith(paths.extname(path));
+    const files = fs.readdirSync(paths.dirname(path)).filter(isSideFile);
+    // A damaged file, or one that another process has just moved, must not hide the valid key in another.
+    const results = await Promise.allSettled(
+      files.map(async (name) => readKey(readPem(paths.join(paths.dirname(path), name)))),
+    );
+    return results.flatMap((result) => (result.status === "fulfilled" ? [result.value] : []));
+  }
+
+  /** Write a file atomically and durably. Unless `replace` is set, an existing file stays. */
+  function write(file, pem, { replace }) {
+    const temporary = paths.join(paths.dirname(file), `.${hex(crypto.getRandomValues(new Uint8Array(8)))}.tmp`);
+    try {
+      fs.writeFileSync(temporary, pem, { mode: 0o600, flag: "wx", flush: true });
+      if (replace) fs.renameSync(temporary, file);
+      else fs.linkSync(temporary, file);
+    } catch (error) {
+      if (error.code !== "EEXIST") throw error;
+    } finally {
+      fs.rmSync(temporary, { force: true });
+    }
+    syncDirectory();
+  }
+
+  function syncDirectory() {
+    if (process.platform === "win32") return; // Windows cannot open a directory
+    const descriptor = fs.openSync(paths.dirname(path), "r");
+    try {
+      fs.fsyncSync(descriptor);
+    } finally {
+      fs.closeSync(descriptor);
+    }
+  }
+
+  const explainErrors = (failure, remedy, operation) => (key) =>
+    operation(key).catch((error) => {
+      throw invalidSetting(path, error.syscall ? `${failure} (${error.code}); ${remedy}` : error.message);
+    });
+  const keepWritable = "keep the key file in a directory that is writable and persistent";
+
+  return {
+    open: explainErrors("cannot read or create the key file", "check the path and its permissions", async () => {
+      if (!fs.existsSync(path)) {
+        fs.mkdirSync(paths.dirname(path), { recursive: true });
+        write(path, (await makeKey()).pem, { replace: false }); // another process may create it at the same time
+      }
+      const key = await readKey(readPem(path));
+      path = fs.realpathSync(path); // replacing a symbolic link would leave the old key in its target
+      return key;
+    }),
+    list: explainErrors("cannot read the key files", "make the file and its directory readable", async () => {
+      // Another process may move a next key into the file, and the file's key to a previous one. Reading them in this
+      // order misses neither.
+      const nextKeys = await readSideKeys("next");
+      return [await readKey(readPem(path)), ...nextKeys, ...(await readSideKeys("previous"))];
+    }),
+    stage: explainErrors("cannot store a new key, so the key was not changed", keepWritable, async () => {
+      const created = await makeKey();
+      // A file that is mounted into a container cannot be replaced, and the files beside it would vanish with the
+      // container. Unlike writing the key again, linking it detects that without a race with another process.
+      const probe = `${sidePath("next", created)}.tmp`;
+      fs.linkSync(path, probe);
+      fs.rmSync(probe);
+      write(sidePath("next", created), created.pem, { replace: true });
+      return created;
+    }),
+    promote: explainErrors("cannot be replaced by the valid key, which is beside it", keepWritable, async (key) => {
+      const next = sidePath("next", key);
+      if (!fs.existsSync(next)) return;
+      const oldPem = readPem(path);
+      const oldKey = await readKey(oldPem);
+      if (!fs.existsSync(next)) return; // another process has just moved it
+      write(sidePath("previous", oldKey), oldPem, { replace: true });
+      try {
+        fs.renameSync(next, path);
+      } catch (error) {
+        if (error.code !== "ENOENT") throw error;
+      }
+      syncDirectory();
+    }),
+  };
+}
+
+// The keys of agents in a browser, which are kept in IndexedDB and are not extractable.
+//
+// Each key has its own record {id, key, publicKey, genesis, used, read, wasActive}, so storing one key never overwrites
+// another. `used` is the time of the last use, and is 0 for a new key that the ledger has not accepted yet. `wasActive`
+// is set once the key has owned its agent. Replaced keys stay, because a fork or a restored world may still have them.
+
+
+const KEY_SCOPE_DIGITS = 12; // the role Player learns only this prefix of the genesis hash
+
+/** Run `operation` on the store of agents, and return the result of its request once the transaction is on disk. */
+function withAgentStore(mode, operation) {
+  return new Promise((resolve, reject) => {
+    const openRequest = indexedDB.open("agent-world", 1);
+    openRequest.onupgradeneeded = () => openRequest.result.createObjectStore("agents");
+    openRequest.onerror = () => reject(openRequest.error);
+    openRequest.onsuccess = () => {
+      const transaction = openRequest.result.transaction("agents", mode, { durability: "strict" });
+      // A request reports success before its data is written, even if the disk then turns out to be full.
+      transaction.onabort = () => reject(transaction.error);
+      try {
+        const request = operation(transaction.objectStore("agents"));
+        transaction.oncomplete = () => resolve(request.result);
+      } catch (error) {
+        reject(error); // for example, the browser cannot clone the key
+      }
+    };
+  });
+}
+
+const recordName = (genesis, { id, publicKey }) => `${genesis} ${id} ${hex(publicKey)}`;
+const isOfWorld = (record, genesis) => Boolean(record.genesis?.startsWith(genesis.slice(0, KEY_SCOPE_DIGITS)));
+
+function putRecord(agents, genesis, { id, key, publicKey, used = 0, read = "", wasActive = false }) {
+  return agents.put({ id, key, publicKey, used, read, wasActive, genesis }, recordName(genesis, { id, publicKey }));
+}
+
+/** Return whether two records are for the same agent and key. */
+const isSameAgent = (a, b) => a.id === b.id && hex(a.publicKey) === hex(b.publicKey);
+
+/** Store an agent with its key for a world. */
+const saveAgent = (genesis, agent) => withAgentStore("readwrite", (agents) => putRecord(agents, genesis, agent));
+
+/** Return the stored agents, with the most recently used first. The agents of other worlds count as unused. */
+async function loadAgents(genesis) {
+  const records = await withAgentStore("readonly", (agents) => agents.getAll());
+  return records
+    .map((record) => (isOfWorld(record, genesis) ? record : { ...record, used: 0, read: "" }))
+    .sort((a, b) => b.used - a.used)
+    .filter((record, index, all) => all.findIndex((other) => isSameAgent(record, other)) === index);
+}
+
+/** Return the store of one agent's keys in this browser. rekey.js describes the methods. */
+function createBrowserKeyStore(genesis, id) {
+  const list = async () => (await loadAgents(genesis)).filter((record) => record.id === id);
+  return {
+    list,
+    async open(isSuitable = (_record) => true) {
+      const created = { id, ...(await makeKey()), used: Date.now() };
+      // One transaction checks and writes, or two tabs that open at the same time would each use a key of their own.
+      await withAgentStore("readwrite", (agents) => {
+        const request = agents.getAll();
+        const isInUse = (record) => record.id === id && record.used && isOfWorld(record, genesis) && isSuitable(record);
+        request.onsuccess = () => request.result.some(isInUse) || putRecord(agents, genesis, created);
+        return request;
+      });
+      return (await list()).find(isSuitable);
+    },
+    async stage() {
+      const created = await makeKey();
+      await saveAgent(genesis, { id, ...created });
+      return created;
+    },
+    async promote({ key, publicKey }) {
+      const [{ read }] = await list();
+      await saveAgent(genesis, { id, key, publicKey, read, used: Date.now(), wasActive: true });
+    },
+  };
+}
+
+// Replace an agent's key in a way that survives a crash at any step.
+//
+// The new key is stored beside the old one before the change is submitted, so the store always has the key that the
+// ledger has. Which one that is, is found by signing a request with each. A store has these methods:
+//
+// - open(): return the key in use, and create it if there is none.
+// - list(): return all keys. None is ever deleted.
+// - stage(): store a new key durably, and return it.
+// - promote(key): make a stored key the one in use.
+
+
+/** The first protocol version in which a key can be replaced. */
+const AGENT_KEYS_VERSION = 5;
+
+const keyStores = new WeakMap();
+const hasPublicKey = (holder, publicKey) => hex(holder.publicKey) === hex(publicKey);
+
+/** Keep an agent's keys in a store, and return the agent. */
+function useKeyStore(agent, store) {
+  keyStores.set(agent, store);
+  keyRecoveries.set(agent, (rejectedKey) => recoverKey(agent, rejectedKey));
+  return agent;
+}
+
+/** Switch an agent from a rejected public key to the stored key that the ledger has. Return whether there is one. */
+async function recoverKey(agent, rejectedKey) {
+  if (hasPublicKey(agent, rejectedKey)) await findStoredKey(agent);
+  return !hasPublicKey(agent, rejectedKey);
+}
+
+/** Switch an agent to the stored key that the ledger has. Return the agent's record, or null if no key fits. */
+async function findStoredKey(agent) {
+  const record = await readRecord(agent, agent);
+  if (record) return record;
+  for (const candidate of await keyStores.get(agent).list()) {
+    const candidateRecord = await readRecord(agent, candidate);
+    if (!candidateRecord) continue;
+    await switchKey(agent, candidate);
+    return candidateRecord;
+  }
+  return null;
+}
+
+async function switchKey(agent, { key, publicKey }) {
+  await keyStores.get(agent).promote({ key, publicKey });
+  holdNewActions(agent); // or they could overtake the actions that must be signed again
+  Object.assign(agent, { key, publicKey });
+}
+
+/** Complete a key change that the ledger has executed. The key of any other interrupted change stays unused. */
+async function resumeKeyChange(agent) {
+  if ((await keyStores.get(agent).list()).length > 1) await findStoredKey(agent);
+}
+
+/** Return the error for an id that belongs to another key. It shows a public key that can be assigned. */
+function createWrongKeyError(id, publicKey) {
+  const assignment = `assign the public key ${hex(publicKey)} to it with an AgentKey resource`;
+  const remedy = `use the agent's current key, or ask the world's administrator to ${assignment}`;
+  return new ActionNotTaken(`${id} is registered with a different key; ${remedy}`, "unauthorized");
+}
+
+/** Replace an agent's key with one from its store, or with `newKey`. No other action of it may be in flight. */
+async function replaceKey(agent, newKey) {
+  const { rules } = await readPlayerRoute(agent.gateway, "world", {}, agent.credentials);
+  if (rules < AGENT_KEYS_VERSION) {
+    const cause = `replacing a key needs protocol version ${AGENT_KEYS_VERSION}, and this world has version ${rules}`;
+    const remedy = `ask its administrator to upgrade it by setting spec.governance.rules to ${AGENT_KEYS_VERSION}`;
+    throw new ActionNotTaken(`${cause}; ${remedy}`, "unsupported");
+  }
+  const hasOwnStore = keyStores.has(agent) && !keyStores.get(agent).isCallers;
+  if (hasOwnStore && newKey) throw invalidSetting("newKey", "an agent from connect stores a key of its own; omit it");
+  if (!hasOwnStore && !newKey)
+    throw invalidSetting("newKey", "is required; pass a key that you have stored, or create the agent with connect");
+  if (newKey) useKeyStore(agent, createCallerKeyStore(newKey, keyStores.get(agent)?.list() ?? []));
+  const record = await findStoredKey(agent);
+  if (record?.status === "unregistered") throw new ActionNotTaken(`${agent.id} is not registered yet`, "not_found");
+  const next = await keyStores.get(agent).stage();
+  // The old key is lost or stolen, so the administrator must be shown the new one.
+  if (!record) throw createWrongKeyError(agent.id, next.publicKey);
+  if (!hasPublicKey(agent, next.publicKey)) await submitKeyChange(agent, next);
+}
+
+/** Return a store for keys that the caller has stored. */
+const createCallerKeyStore = (key, earlierKeys) => ({
+  isCallers: true,
+  list: () => [key, ...earlierKeys.filter((earlier) => !hasPublicKey(earlier, key.publicKey))],
+  stage: () => key,
+  promote() {},
+});
+
+/** Submit the change to a staged key, and switch to that key once the ledger has it. */
+async function submitKeyChange(agent, next) {
+  const fields = encode([agent.world, agent.id, agent.publicKey]);
+  const proofContent = Uint8Array.of(...utf8.encode("agentworld/v1/rekey"), 0, ...fields);
+  const action = prepareAction(agent, "agent.rekey", { public_key: next.publicKey });
+  action.payload.proof = new Uint8Array(await (await requireEd25519()).sign("Ed25519", next.key, proofContent));
+  await submitAndWait(agent, await signAction(action)).catch(async (error) => {
+    // An interrupted call with the same key may have succeeded first.
+    if (!(error instanceof ActionNotTaken && (await readRecord(agent, next)))) throw error;
+  });
+  await switchKey(agent, next);
+}
+
 // The gateway client: read state, follow blocks, submit actions, and verify responses.
 //
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
@@ -1123,7 +1587,8 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 
@@ -1272,50 +1737,6 @@ export async function* follow({
   }
 }
 
-const noop = () => {};
-const lastSubmissions = new WeakMap(); // the most recent submission of each agent
-
-/**
- * Submit an action once the agent's previous action has reached the gateway, and return its receipt.
- *
- * A world refuses an action that arrives after one with a higher nonce, so concurrent requests must not overtake each
- * other. `pendingAction` is a promise of the signed action.
- */
-async function submitInOrder(agent, pendingAction) {
-  const previousDelivered = Promise.resolve(lastSubmissions.get(agent)?.ensureDelivered());
-  // The request below returns only when the action is committed, which is too long for the next action to wait. The
-  // next action therefore posts this one again without waiting for a block. Duplicates are executed only once.
-  const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
-  const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
-  lastSubmissions.set(agent, submission);
-  try {
-    // Wait for the previous action even if signing fails, or the next action could overtake it.
-    await Promise.allSettled([pendingAction, previousDelivered]);
-    return await submitAndWait(agent, await pendingAction);
-  } finally {
-    submission.ensureDelivered = noop;
-  }
-}
-
-/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
-async function submitAndWait(agent, action) {
-  let receipt;
-  try {
-    receipt = await postAction(agent, action, "?wait=committed");
-  } catch (error) {
-    if (error instanceof AccessDenied) throw Object.assign(error, { action });
-    if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
-    throw new OutcomeUnknown(error.message, action);
-  }
-  if (!receipt.ok) throw new ActionNotTaken(`refused: ${receipt.message}`, receipt.code);
-  return receipt;
-}
-
-async function postAction({ gateway, credentials }, { bytes }, query) {
-  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
-  return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
-}
-
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 
 /**
@@ -1343,7 +1764,10 @@ export class Agent {
     this.key = key;
     /** @type {Uint8Array} */
     this.publicKey = publicKey;
-    this.gateway = withTrailingSlash(gateway);
+    const link = splitTokenLink(gateway);
+    /** @type {string} */
+    this.gateway = withTrailingSlash(link.address);
+    token ??= link.token;
     // The token is wrapped in a function, so that logging the agent does not reveal it.
     /** @type {Credentials} */
     this.credentials = { token: typeof token === "string" ? () => token : token, ca };
@@ -1351,14 +1775,16 @@ export class Agent {
   }
 
   /**
-   * Sign an action without submitting it. It can be submitted at any time within ten minutes.
+   * Sign an action without submitting it. It can be submitted at any time within ten minutes, or until `rekey`.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
    * @returns {Promise<SignedAction>}
    */
   async sign(kind, payload) {
-    return signAction(prepareAction(this, kind, payload));
+    const copy = copyPayload(payload);
+    await queueOf(this).keyReady;
+    return signAction(prepareAction(this, kind, copy));
   }
 
   /**
@@ -1370,7 +1796,7 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async submit(action) {
-    return submitInOrder(this, Promise.resolve(action));
+    return trackOutcome(this, submitInOrder(this, Promise.resolve(action)));
   }
 
   /**
@@ -1384,9 +1810,23 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    // Copy the payload, because the caller may modify it before it is signed.
-    const action = prepareAction(this, kind, decode(encode(payload)));
-    return submitInOrder(this, checkPayload(this, kind, action.payload).then(() => signAction(action)));
+    return trackOutcome(this, signAndSubmit(this, kind, copyPayload(payload)));
+  }
+
+  /**
+   * Replace the agent's key. The agent keeps its id, state and rows. This needs protocol version 5.
+   *
+   * An agent from `connect` generates the new key, and stores it before it submits the change. After a crash at any
+   * step, `connect` finds the key that the ledger has. For any other agent, pass a `newKey` that you have stored.
+   * Earlier actions are completed first, and later ones are signed with the new key. Throws GatewayError, and the same
+   * errors as `act`. It is safe to call it again after an error.
+   * @param {Key} [newKey]
+   * @returns {Promise<void>}
+   */
+  rekey(newKey) {
+    const outcome = trackOutcome(this, queueOf(this).idle.then(() => replaceKey(this, newKey)));
+    holdNewActions(this);
+    return outcome;
   }
 
   /**
@@ -1406,7 +1846,7 @@ export class Agent {
    */
   async register(position) {
     const record = await readSigned(this, "agent", {}).catch((error) => {
-      if (error.reason === "wrong_key") throw new ActionNotTaken(error.message, error.code);
+      if (error.reason === "wrong_key") throw createWrongKeyError(this.id, this.publicKey);
       return nullIfNotFound(error); // a gateway of an earlier release lacks the route
     });
     if (record?.status === "active") return;
@@ -1472,12 +1912,46 @@ export class Agent {
   }
 }
 
-/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
-function prepareAction(agent, kind, payload) {
-  const { world, id, key, publicKey } = agent;
-  const time = Date.now();
-  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
-  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
+/** Copy a payload, because the caller may modify it before it is signed. */
+const copyPayload = (payload) => decode(encode(payload));
+
+/** Sign and submit an action. If another program has replaced the stored key meanwhile, sign it again with that key. */
+async function signAndSubmit(agent, kind, payload) {
+  const { keyReady, idle: earlierOutcomes } = queueOf(agent);
+  const prepared = keyReady.then(() => prepareAction(agent, kind, payload));
+  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
+  try {
+    return await submitInOrder(agent, signed);
+  } catch (error) {
+    if (!(error instanceof ActionNotTaken && error.code === "unauthorized")) throw error;
+    await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
+    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey))) throw error;
+    return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
+  }
+}
+
+/**
+ * Create an agent whose key is stored. After an interrupted `rekey`, it gets the key that the ledger has.
+ *
+ * The gateway names the world and, for a player token, the agent's `id`. In Node.js, the key is in `keyFile`. In a
+ * browser, it is in IndexedDB. A missing key is generated. Throws GatewayError.
+ * @template [Actions=Record<string, Record<string, any>>]
+ * @param {Credentials & { gateway?: string, id?: string, keyFile?: string }} [who]
+ * @returns {Promise<Agent<Actions>>}
+ */
+export async function connect({ gateway = "", id, keyFile, token, ca } = {}) {
+  if (!keyFile && !globalThis.indexedDB)
+    throw invalidSetting("keyFile", "is required; set it to the path at which the agent's key is to be kept");
+  const { world_id: world, key_scope: keyScope, agent_id: tokenAgent } = await playerWorld({ gateway, token, ca });
+  id ??= tokenAgent;
+  if (!id) throw invalidSetting("id", "is required, because no player token names the agent; choose an id");
+  if (tokenAgent && id !== tokenAgent)
+    throw invalidSetting("id", `the token is for the agent ${tokenAgent}, not ${id}; omit id, or use another token`);
+  const store = keyFile ? createFileKeyStore(keyFile) : createBrowserKeyStore(keyScope, id);
+  const { key, publicKey } = await store.open();
+  const agent = useKeyStore(new Agent({ gateway, world, id, key, publicKey, token, ca }), store);
+  await resumeKeyChange(agent);
+  return agent;
 }
 
 /**
@@ -1498,9 +1972,11 @@ export class Prover {
    * @param {Credentials} [credentials]
    */
   constructor(genesisHash, gateway = "", { token, ca } = {}) {
-    this.#credentials = { token, ca };
+    const link = splitTokenLink(gateway);
+    this.#credentials = { token: token ?? link.token, ca };
     this.genesisHash = genesisHash;
-    this.gateway = withTrailingSlash(gateway);
+    /** @type {string} */
+    this.gateway = withTrailingSlash(link.address);
   }
 
   async #fetchCbor(path) {

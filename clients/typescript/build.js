@@ -6,7 +6,10 @@ import { readFileSync, writeFileSync } from "node:fs";
 
 const page = new URL("../../node/agentworld_node/page/", import.meta.url);
 // Each module comes after its imports. Only the last one keeps its exports.
-const MODULES = ["wire", "keys", "proof", "payloads", "errors", "credentials", "transport", "player", "client"];
+const MODULES = [
+  "wire", "keys", "proof", "payloads", "errors", "credentials", "transport", "player", "submission", "keyfile",
+  "keystore", "rekey", "client",
+];
 
 const parts = MODULES.map((name) => {
   const text = readFileSync(new URL(`${name}.js`, page), "utf8")

@@ -13,7 +13,7 @@ import pytest
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from tests.browser import Chromium, Page, page
-from tests.integration.worlds import LocalWorld, run_cli, world
+from tests.integration.worlds import LocalWorld, resource, run_cli, world
 from tests.waiting import until
 
 
@@ -134,7 +134,27 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
 
             await until(has_walked, "eve has walked")
             assert len(await worker.client.state_entries("agent/")) == 3
-        assert not seen.problems
+            assert not seen.problems
+
+            await switch(seen, "worker-3")
+            await worker.rekey()
+            await seen.shows("#notice[data-topics=me]", "worker-3", "key")
+            await seen.click("#add-agent")
+            await join(seen, "worker-3")
+            await seen.shows("#join-form .bad", "AgentKey")
+            public_key = await seen.run("details.innerText.match(/[0-9a-f]{64}/)[0]")
+            assignment = resource("AgentKey", "worker-3", world="aurora", agentId="worker-3", publicKey=public_key)
+            await local.apply(world(1), assignment)
+            await seen.click("#join-form button")
+            await seen.shows("#details-title", "worker-3")
+            await seen.run("governance.click()")
+            await seen.click("#events button", "created proposal")
+            await seen.shows("#details tr", "worker-3", public_key)
+            await seen.click("#act")
+            await local.apply(
+                world(1), resource("AgentKey", "worker-3", world="aurora", agentId="worker-3", banned=True)
+            )
+            await seen.shows("#notice[data-topics=me]", "worker-3", "banned")
 
 
 @contextlib.asynccontextmanager

@@ -5,22 +5,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import signal
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
+import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
 
-from agentworld_core.access import ClientRules
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_control.tickets import TicketKey
+from agentworld_core.access import ClientRules, PlayerRules
 from agentworld_core.messages import genesis_module
+from agentworld_core.player_claims import provider_agent_id
+from agentworld_node.supervisor.ports import free_port
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Page, page
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
 from tests.integration.test_page_access import PROMPT, is_visible, sign_in
 from tests.integration.test_page_agents import join
-from tests.integration.test_typescript_access import constants, run
+from tests.integration.test_typescript_access import constants, run, start
 from tests.prerequisites import needs_nodejs
-from tests.unit.node.material import Material
+from tests.unit.node.material import WORLD, Material, now_ms
 from tests.waiting import until
 
 RULES = b'''"""Keep a word in the vault, where nobody else can read it.
@@ -28,7 +37,7 @@ RULES = b'''"""Keep a word in the vault, where nobody else can read it.
 You can change it later.
 """
 
-from agentworld import emit, on, rows, start, view
+from agentworld import emit, on, refuse, rows, start, view
 
 start({"deposits": 0, "last_word": ""})
 words = rows("words", private=True)
@@ -54,7 +63,27 @@ def keep(vault, action, word: str):
 def number(vault, action):
     for index in range(300):
         lengths[str(index)] = index
+
+
+@on("agent.register")
+def admit(vault, action):
+    if action.actor == "latecomer" and vault["last_word"] != "sesame":
+        refuse("the vault is full")
 '''
+TICKET_KEY = TicketKey.generate()
+REKEY_IN_SCRIPT = """void import("./page/client.js").then(async ({ connect, hex }) => {
+  const agent = await connect({ gateway: "LINK" });
+  await agent.rekey();
+  window.newKey = hex(agent.publicKey);
+})"""
+LOSE_RECEIPT = """{
+  const ask = fetch;
+  window.fetch = async (address, options) => {
+    const answer = await ask(address, options);
+    if (options.method !== "POST" || window.cut) return answer;
+    await new Promise((_, fail) => (window.cut = () => fail(new TypeError())));
+  };
+}"""
 PLAYERS = TOKENS["players"]
 RECORD_RESPONSES = """{
   const ask = fetch;
@@ -236,3 +265,255 @@ print(await fay.act("vault.keep", {{ word: 1 }}).catch(({{ message }}) => messag
     assert no_rows == []
     assert messages == [["fay", "stored"], ["fay", "live"]]
     assert "word must be text" in refusal
+
+
+async def accept_tickets(node: ProtectedNode, key: TicketKey = TICKET_KEY, **issuer: Any) -> None:
+    players = PlayerRules(world_name=WORLD, ticket_key=key.public_key, **issuer)
+    await node.apply(clients=ClientRules(tokens=GRANTS[:2]), players=players)
+
+
+def link(node: ProtectedNode, agent_id: str, key: TicketKey = TICKET_KEY) -> str:
+    return f"{node.url}/#token={key.issue(WORLD, agent_id, now_ms=now_ms())}"
+
+
+async def read_state(node: ProtectedNode, key: str) -> dict[str, Any]:
+    _, text = await node.request("GET", f"{node.url}/v1/state/{key}", TOKENS["auditors"])
+    return json.loads(text)["value"]
+
+
+async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_key(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    await accept_tickets(node)
+    async with browser(node, tmp_path / "browser") as seen, seen.another_tab() as other:
+        await asyncio.gather(seen.open(link(node, "gil")), other.open(link(node, "gil")))
+        await keep(other, "date")
+        await seen.shows("#view", "DATE")
+        assert await seen.run("location.href + Boolean(document.querySelector('#add-agent'))") == f"{node.url}/false"
+
+        await other.open(link(node, "latecomer"))
+        await other.shows("#enter-form .bad", "the vault is full")
+        await seen.open(f"{node.url}/")
+        await seen.shows("#details-title", "gil")
+        await keep(seen, "sesame")
+        await other.click("#enter-form button")
+        await other.shows("#sight-title", "latecomer")
+        gil, latecomer = [await read_state(node, f"agent/{name}") for name in ("gil", "latecomer")]
+        assert gil["public_key"] != latecomer["public_key"]
+        async with seen.another_tab() as new_tab:  # like a restarted browser, it has no session storage
+            await new_tab.open(f"{node.url}/")
+            await new_tab.shows("#sight-title", "latecomer")
+            await new_tab.click("#leave")
+            await new_tab.click("dialog button[value=yes]")
+            await other.shows("#enter-form", "has left")
+            await new_tab.open(f"{node.url}/")
+            await new_tab.click("#enter-form button", "Join again")
+            await other.shows("#sight-title", "latecomer")
+
+        # The ticket ends after an action was committed, and before its receipt has arrived.
+        await seen.run(LOSE_RECEIPT)
+        await seen.put("#action-form [name=word]", "kumquat")
+        await seen.click("#action-form button")
+        await until(lambda: seen.run("Boolean(window.cut)"), "the action is committed")
+        await accept_tickets(node, renewed := TicketKey.generate())
+        await seen.run("cut()")
+        await seen.shows(PROMPT, "new link")
+        renewed_link = link(node, "gil", renewed)
+        await other.run(f"location.href = {json.dumps(renewed_link)}")
+        await other.shows("#view", "KUMQUAT")
+        await seen.shows("#action-form .good")
+
+        await seen.click("#own-key summary")
+        await seen.click("#rekey-form button.main")
+        await seen.click("dialog button[value=yes]")
+        await seen.shows("#rekey-form .good")
+        new_key = (await read_state(node, "agent/gil"))["public_key"]
+        assert new_key != gil["public_key"]
+        await seen.shows("#own-key code", new_key)
+        await other.run(REKEY_IN_SCRIPT.replace("LINK", renewed_link))
+        last_key = await until(lambda: other.run("window.newKey"), "the script has replaced the key")
+        await seen.shows("#own-key code", last_key)
+        await keep(other, "lychee")
+        for tab in (seen, other):
+            await tab.shows("#view", "LYCHEE")
+        await seen.shows("#events li", "lychee")
+        assert await seen.run("events.innerText.match(/kept.*(date|kumquat)/g).length") == 2
+
+        await other.open(f"{node.url}/#token={renewed.issue(WORLD, 'gil', now_ms=0)}")
+        await other.shows(PROMPT, "expired", "new link")
+        await other.open(f"{node.url}/#token={TOKENS['auditors']}")
+        await other.click("#events button", "gil has a new key")
+        await other.shows("#details", new_key, last_key)
+        await other.click("#verify")
+        await other.shows("#details [role=status] .good")
+        await other.click("#agents li button", "gil")
+        await other.shows("#details code", last_key)
+        await other.click("#verify")
+        await other.shows("#details [role=status] .good", "value")
+
+        await seen.click("#sign-out")
+        await seen.shows(PROMPT)
+
+
+async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_phone(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    issuer, signing_key = f"http://127.0.0.1:{free_port()}", ec.generate_private_key(ec.SECP256R1())
+    settings = {"issuer": issuer, "audience": WORLD, "claims": {"sub": "*"}}
+    key_set = json.dumps({"keys": [jwt.algorithms.ECAlgorithm.to_jwk(signing_key.public_key(), as_dict=True)]})
+
+    def issue(expiry: int) -> str:
+        claims = {"iss": issuer, "aud": WORLD, "sub": "hal", "exp": expiry, "groups": "g" * 5700}
+        return jwt.encode(claims, signing_key, algorithm="ES256")
+
+    token, agent_id = issue(2**32), provider_agent_id(issuer, "hal")
+    assert 7500 < len(token) <= 8000
+    await accept_tickets(node, **settings)
+    async with browser(node, tmp_path / "browser") as seen:
+
+        async def add_to_requests(value: str) -> None:
+            await seen.call("Network.setExtraHTTPHeaders", headers={"Authorization": f"Bearer {value}"})
+
+        await seen.call("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=1, mobile=True)
+        await seen.call("Network.enable")
+        await seen.open(f"{node.url}/#token={token}")
+        await seen.shows("#state.bad ~ #more", "signing keys")
+        await accept_tickets(node, **settings, issuer_keys=key_set)
+        await seen.shows("#details-title", agent_id)
+        await seen.click("#sign-out")
+        await seen.shows(PROMPT)
+
+        await add_to_requests(token)
+        await seen.open(f"{node.url}/")
+        await keep(seen, "olive")
+        await seen.shows("#events li", agent_id, "olive")
+        assert await seen.run("document.documentElement.scrollWidth") == 360
+        assert token not in await seen.run("JSON.stringify([localStorage, sessionStorage])")
+
+        await add_to_requests(issue(1))
+        await seen.put("#action-form [name=word]", "papaya")
+        await seen.click("#action-form button")
+        await seen.shows("#state.bad ~ #more", "sign in again")
+        await add_to_requests(token)
+        await seen.shows("#action-form .good")
+        await seen.shows("#view", "PAPAYA")
+
+
+@needs_nodejs
+async def test_typescript_client_takes_its_id_from_a_link_and_replaces_its_key(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    await accept_tickets(node)
+    program = f"""{constants(node)}
+const [link, keyFile] = {json.dumps([link(node, "ida"), str(tmp_path / "ida.pem")])};
+const [ida, twin] = await Promise.all([1, 2].map(() => connect({{ gateway: link, ca, keyFile }})));
+await ida.register();
+const shown = [ida, new Prover("", link), await failure(get(link.replace("https", "ftp") + "/v1/status"))];
+print([ida.id, inspect(shown, {{ depth: 9 }}).includes(link.split("=")[1])]);
+print(await failure(connect({{ gateway: link, ca, keyFile, id: "bob" }})));
+print(await failure(new Agent({{ ...ida, gateway: link, ca, id: "bob" }}).register()));
+const stranger = await connect({{ gateway: link, ca, keyFile: keyFile + "2" }});
+print((await failure(stranger.register())).includes(hex(stranger.publicKey)));
+
+const from = (await playerWorld({{ gateway: link, ca }})).height + 1;
+async function listen(agent, words = []) {{
+  for await (const {{ payload }} of agent.events({{ from, kind: "vault.kept" }}))
+    if (words.push(payload.payload.word) === 9) return words.join("");
+}}
+const heard = listen(ida);
+const keep = (agent, words) => [...words].map((word) => agent.act("vault.keep", {{ word }}));
+await Promise.all([...keep(ida, "ab"), ida.rekey(), ...keep(ida, "cd"), ida.rekey(), ida.rekey()]);
+await Promise.all(keep(ida, "ef"));
+await Promise.all(keep(twin, "ghi"));
+print([await heard, hex(twin.publicKey) === hex(ida.publicKey), hex(ida.publicKey)]);
+
+const [own, newKey] = [new Agent({{ ...ida, gateway: link, ca }}), await makeKey()];
+print(await failure(own.rekey()));
+await own.rekey(newKey);
+print((await own.view()).views.vault.shouted);
+"""
+    identity, wrong_id, other_agent, is_key_shown, (heard, has_followed, key), no_store, word = await run(program)
+    assert identity == ["ida", False]
+    assert "the token is for the agent ida" in wrong_id
+    assert other_agent.startswith("AccessDenied | unauthorized | other_agent")
+    assert is_key_shown
+    assert (heard, has_followed) == ("abcdefghi", True)
+    assert keys.load(tmp_path / "ida.pem").public_key.hex() == key
+    assert "newKey: is required" in no_store
+    assert word == "I"
+
+
+@needs_nodejs
+async def test_typescript_key_change_survives_a_crash_before_any_write_or_request(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    await accept_tickets(node)
+    key_file, ticket = tmp_path / "jo.pem", link(node, "jo").partition("=")[2]
+    program = f"""{constants(node)}
+const jo = await connect({{ gateway, ca, token: "{ticket}", keyFile: "{key_file}" }});
+await jo.register();
+let stepsLeft = Number(process.env.STEPS);
+const [fs, https] = ["fs", "https"].map((name) => process.getBuiltinModule(name));
+for (const [module, ...names] of [[fs, "writeFileSync", "renameSync", "linkSync"], [https, "request"]])
+  for (const name of names) {{
+    const original = module[name];
+    module[name] = (...values) => (stepsLeft-- ? original(...values) : process.exit(9));
+  }}
+await jo.rekey();
+"""
+    for steps in range(30):
+        process = await start(program, STEPS=str(steps))
+        await process.communicate()
+        assert process.returncode in (0, 9), "the next start has found the valid key"
+        if process.returncode == 0:
+            break
+    assert process.returncode == 0
+    assert steps > 6
+    assert keys.load(key_file).public_key.hex() == (await read_state(node, "agent/jo"))["public_key"]
+
+    # Python completes a change that was interrupted just before the last step.
+    process = await start(program, STEPS=str(steps - 1))
+    await process.communicate()
+    (tmp_path / "ca.crt").write_text(node.authority.pem)
+    async with connect(node.url, agent="jo", key=key_file, token=ticket, ca_file=tmp_path / "ca.crt") as jo:
+        assert (await jo.view())["active"]
+    assert keys.load(key_file).public_key.hex() == (await read_state(node, "agent/jo"))["public_key"]
+
+
+@needs_nodejs
+async def test_typescript_client_rereads_its_token_file_when_its_requests_are_cut(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    await accept_tickets(node)
+    token_file, renewed = tmp_path / "token", TicketKey.generate()
+    token_file.write_text(link(node, "kay").partition("=")[2])
+    program = f"""{constants(node)}
+const kay = await connect({{ gateway, ca, keyFile: "{tmp_path / "kay.pem"}" }});
+await kay.register();
+const {{ height }} = await playerWorld({{ gateway, ca }});
+const event = kay.events({{ from: height + 1, kind: "vault.kept" }}).next();
+const block = playerWorld({{ gateway, ca, after: height, wait: 30 }});
+await kay.view();
+await new Promise((resolve) => process.once("SIGUSR2", resolve) && print("waiting"));
+await kay.act("vault.keep", {{ word: "nectarine" }});
+print([(await event).value.payload.payload.word, (await block).agent_id]);
+"""
+    process = await start(program, AGENTWORLD_TOKEN_FILE=str(token_file))
+    try:
+        assert process.stdout is not None
+        assert await process.stdout.readline()
+        old_ticket = token_file.read_text()
+        poll = asyncio.create_task(
+            node.request("GET", f"{node.url}/v1/player/world?after={2**40}&wait_s=30", old_ticket)
+        )
+        await node.request("GET", f"{node.url}/v1/player/world", old_ticket)
+        token_file.write_text(link(node, "kay", renewed).partition("=")[2])
+        await accept_tickets(node, renewed)
+        with contextlib.suppress(aiohttp.ClientError):  # the program's requests are cut no later than this one
+            await poll
+        process.send_signal(signal.SIGUSR2)
+        assert json.loads(await process.stdout.readline()) == ["nectarine", "kay"]
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()

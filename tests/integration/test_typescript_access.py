@@ -30,7 +30,7 @@ TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 PRELUDE = f"""
 import {{ readFileSync }} from "node:fs";
 import {{ inspect }} from "node:util";
-import {{ Agent, description, follow, get, makeKey, playerWorld, Prover, rows }}
+import {{ Agent, connect, description, follow, get, hex, makeKey, playerWorld, Prover, rows }}
   from "{(ROOT / "clients/typescript/agentworld.js").as_uri()}";
 const [team, auditors] = {json.dumps([TEAM, AUDITORS])};
 const print = (value) => console.log(JSON.stringify(value));

@@ -2,17 +2,13 @@
 //
 // Usage: node agent.js [GATEWAY [KEY_FILE]]
 
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
-import { ActionNotTaken, Agent, follow, get, makeKey, Prover, readKey } from "agent-world";
+import { connect, follow, get, Prover } from "agent-world";
 
-const [gateway = "http://127.0.0.1:8080", file = "greeter.pem"] = process.argv.slice(2);
+const [gateway = "http://127.0.0.1:8080", keyFile = "greeter.pem"] = process.argv.slice(2);
 const { world_id: world, genesis_hash: genesis } = await get(`${gateway}/v1/status`);
 
-if (!existsSync(file)) writeFileSync(file, (await makeKey()).pem, { mode: 0o600 });
-const greeter = new Agent({ gateway, world, id: "greeter", ...(await readKey(readFileSync(file, "utf8"))) });
-await greeter.act("agent.register", { position: [0, 0] }).catch((error) => {
-  if (!(error instanceof ActionNotTaken && error.code === "already_exists")) throw error;
-});
+const greeter = await connect({ gateway, id: "greeter", keyFile });
+await greeter.register([0, 0]);
 
 // All proofs depend on this hash, so compare it with one from a source that you trust.
 const prover = new Prover(genesis, gateway);

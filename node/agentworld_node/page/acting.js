@@ -1,13 +1,15 @@
 // The agents that the user controls from this browser, and the forms for joining and acting.
 //
-// Keys are generated in the browser and stored in IndexedDB as non-extractable keys. A private key leaves the browser
-// only as a key file that is downloaded when the agent joins.
+// Keys are generated in the browser and kept by keystore.js. A private key leaves the browser only as a key file that
+// is downloaded when the key is generated.
 
 import { Agent, hex, makeKey, readKey } from "./client.js";
-import { download, el } from "./dom.js";
+import { createCopyBox, download, el } from "./dom.js";
 import { createPayloadInputs } from "./fields.js";
 import { fetchEntries } from "./gateway.js";
-import { credentials, get, session } from "./session.js";
+import { createBrowserKeyStore, isSameAgent, loadAgents, saveAgent } from "./keystore.js";
+import { AGENT_KEYS_VERSION, useKeyStore } from "./rekey.js";
+import { acrossRenewals, credentials, get, session } from "./session.js";
 import { view } from "./view.js";
 import { formatValue } from "./world.js";
 
@@ -22,45 +24,36 @@ const EXAMPLES = {
 // to its newest MAIL_TO_KEEP messages once it has more than MAIL_TRIM_THRESHOLD.
 const [SELF_TRIMMING_MAILBOX_VERSION, MAIL_TRIM_THRESHOLD, MAIL_TO_KEEP] = [3, 128, 64];
 const MAX_IMPORTED_AGENTS = 100; // per import of key files
-const KEY_SCOPE_DIGITS = 12; // the role Player learns only this prefix of the genesis hash
-
-/** Run one request on the IndexedDB store of agents, and return its result once the transaction has committed. */
-function withAgentStore(mode, operation) {
-  return new Promise((resolve, reject) => {
-    const openRequest = indexedDB.open("agent-world", 1);
-    openRequest.onupgradeneeded = () => openRequest.result.createObjectStore("agents");
-    openRequest.onerror = () => reject(openRequest.error);
-    openRequest.onsuccess = () => {
-      const request = operation(openRequest.result.transaction("agents", mode).objectStore("agents"));
-      // A request reports success before its data is written, even if the disk then turns out to be full.
-      request.transaction.oncomplete = () => resolve(request.result);
-      request.transaction.onabort = () => reject(request.transaction.error);
-    };
-  });
-}
 
 const fetchEntry = async (key) =>
   (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((entry) => entry.key === key);
 
-/** The user's agents ("people") in one world. The inherited Agent members sign as the one that is active. */
-export class Player extends Agent {
+/** The user's agents ("people") in one world. */
+export class Player {
+  id = null; // the id of the active agent
   // Each is {id, key, publicKey, used, read, mail}, where `used` is the time of the last use and `read` is the key of
   // the newest message that has been read. Null until the gateway has confirmed which agents exist.
   people = null;
-  storedAgents = []; // includes agents of other worlds, and agents that have left
+  storedAgents = []; // includes agents of other worlds, agents that have left, and replaced keys
+  statuses = new Map(); // agent id -> its status for the most recently used key, as `fetchStatus` returns it
+  #clients = new Map(); // agent id -> Agent, which keeps its actions in order
   #refreshesStarted = 0;
   #lastRefreshFinished = 0;
 
-  /** Create the player for a world from the agents that are stored in this browser. */
-  static async load(world, genesis) {
-    const me = Object.assign(new this({ world, id: null, ...credentials }), { genesis });
-    const records = await withAgentStore("readonly", (agents) => agents.getAll()).catch(() => []);
-    const isFromThisWorld = (record) => record.genesis?.startsWith(genesis.slice(0, KEY_SCOPE_DIGITS));
-    me.storedAgents = records.map((record) => (isFromThisWorld(record) ? record : { ...record, used: 0, read: "" }));
+  /** Create the player for a `world` and its `genesis` hash from the agents that are stored in this browser. */
+  static async load(properties) {
+    const me = Object.assign(new this(), properties);
+    await me.#readStore();
     // A failure is retried later, and the header already shows that the gateway is unreachable.
     await me.refresh().catch(() => {});
     offerKeys(me.people ?? []);
     return me;
+  }
+
+  /** Add the stored agents that are not known yet. Another tab may have joined, or replaced a key. */
+  async #readStore() {
+    const records = await loadAgents(this.genesis).catch(() => []); // without storage, keys live in memory and files
+    this.storedAgents.push(...records.filter((record) => !this.storedAgents.some((one) => isSameAgent(one, record))));
   }
 
   /**
@@ -70,17 +63,44 @@ export class Player extends Agent {
    * call has finished first.
    */
   async refresh() {
-    this.mustTrimMailbox = (await this.fetchProtocolVersion()) < SELF_TRIMMING_MAILBOX_VERSION;
+    this.protocolVersion = await this.fetchProtocolVersion();
     const refreshNumber = ++this.#refreshesStarted;
-    const candidates = view.canAct ? this.storedAgents.toSorted((a, b) => b.used - a.used) : [];
-    const isRegistered = await Promise.all(candidates.map((agent) => this.isRegistered(agent)));
+    let statuses = await this.#fetchStatuses();
+    // If the key was replaced between the requests for the new key and for the old one, both were rejected.
+    if (this.person && statuses.get(this.person) === "other_key") statuses = await this.#fetchStatuses();
     // This result is stale, and may be missing an agent that has joined since.
     if (refreshNumber < this.#lastRefreshFinished) return false;
     this.#lastRefreshFinished = refreshNumber;
-    const registered = candidates.filter((_, index) => isRegistered[index]);
+    const agents = [...statuses.keys()];
+    const registered = agents.filter((agent) => statuses.get(agent) === "active");
+    const previous = this.person;
     this.people = registered.filter((agent) => agent === registered.find(({ id }) => id === agent.id));
-    if (!this.person) this.switchTo(this.people[0]);
+    this.statuses = new Map(agents.toReversed().map((agent) => [agent.id, statuses.get(agent)]));
+    if (!this.person || this.person !== previous) this.switchTo(this.person ?? this.people[0]);
     return true;
+  }
+
+  async #fetchStatuses() {
+    await this.#readStore();
+    return new Map(await Promise.all(this.candidates.map(async (agent) => [agent, await this.fetchStatus(agent)])));
+  }
+
+  /** The stored agents that the user may control, with the most recently used first. */
+  get candidates() {
+    return view.canAct ? this.storedAgents.toSorted((a, b) => b.used - a.used) : [];
+  }
+
+  /** Whether `refresh` must be called regularly, because no event will announce a change. */
+  get needsRefresh() {
+    return !this.people;
+  }
+
+  get canChangeKeys() {
+    return this.protocolVersion >= AGENT_KEYS_VERSION;
+  }
+
+  hasKeyFor(agentId) {
+    return this.storedAgents.some(({ id }) => id === agentId);
   }
 
   // The next four methods read the state of the world. The page for the role Player overrides them.
@@ -89,8 +109,11 @@ export class Player extends Agent {
     return (await fetchEntry("rules"))?.value.number ?? 0;
   }
 
-  async isRegistered({ id, publicKey }) {
-    return (await fetchEntry(`agent/${id}`))?.value.public_key === hex(publicKey);
+  /** Return "active", "other_key", "banned", or another text if the agent is not in the world. */
+  async fetchStatus({ id, publicKey }) {
+    const entry = await fetchEntry(`agent/${id}`);
+    if (!entry) return (await fetchEntry(`left/${id}`))?.value.public_key === "" ? "banned" : "absent";
+    return entry.value.public_key === hex(publicKey) ? "active" : "other_key";
   }
 
   /** Return the agents that may belong to the imported keys, each as a key with an `id`. */
@@ -111,22 +134,54 @@ export class Player extends Agent {
   }
 
   switchTo(person) {
-    Object.assign(this, { id: person?.id ?? null, key: person?.key, publicKey: person?.publicKey });
-    if (person) this.store(Object.assign(person, { used: Date.now() }));
+    this.id = person?.id ?? null;
+    if (person) this.store(Object.assign(person, { used: Date.now(), wasActive: true }));
   }
 
-  /** Save an agent in IndexedDB. Its key stays non-extractable. Returns false if the browser cannot store it. */
-  store({ id, key, publicKey, used = 0, read = "" }) {
-    const { genesis } = this;
-    const put = (agents) => agents.put({ id, key, publicKey, used, read, genesis }, `${genesis} ${id}`);
-    return withAgentStore("readwrite", put).then(() => true, () => false);
+  /** Save an agent in IndexedDB. Returns false if the browser cannot store it. */
+  store(agent) {
+    return saveAgent(this.genesis, agent).then(() => true, () => false);
+  }
+
+  /** Return the client that signs as an agent. */
+  clientOf({ id, key, publicKey }) {
+    if (!this.#clients.has(id)) {
+      const client = new Agent({ world: this.world, id, ...credentials });
+      this.#clients.set(id, useKeyStore(client, createBrowserKeyStore(this.genesis, id)));
+    }
+    return Object.assign(this.#clients.get(id), { key, publicKey });
+  }
+
+  /** Submit an action of the active agent, and return its receipt. */
+  async act(kind, payload) {
+    return this.actAs(this.person, kind, payload);
+  }
+
+  actAs(agent, kind, payload) {
+    const client = this.clientOf(agent);
+    return acrossRenewals(client, client.act(kind, payload));
+  }
+
+  /** Replace the key of the active agent. `saveKeyFile` downloads the new key as a file. */
+  async rekey({ saveKeyFile }) {
+    const client = this.clientOf(this.person);
+    const store = createBrowserKeyStore(this.genesis, client.id);
+    // The key is not extractable once it is stored, so this is the only chance for a backup.
+    const stage = async () => {
+      const created = await store.stage();
+      if (saveKeyFile) download(`${client.id}.pem`, created.pem);
+      return created;
+    };
+    await acrossRenewals(client, useKeyStore(client, { ...store, stage }).rekey());
+    await this.refresh();
   }
 
   /** Store each given agent that exists in this world, and switch to the first. Returns false if none exists. */
   async adopt(agents) {
-    this.storedAgents.unshift(
+    this.storedAgents = [
       ...agents.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })),
-    );
+      ...this.storedAgents.filter((stored) => !agents.some((agent) => isSameAgent(agent, stored))),
+    ];
     await this.refresh();
     const adopted = this.people.filter((person) => agents.some(({ key }) => key === person.key));
     this.isStored = (await Promise.all(adopted.map((person) => this.store(person)))).every(Boolean);
@@ -154,13 +209,14 @@ export class Player extends Agent {
     if (matching.length && (await this.adopt(matching.slice(0, MAX_IMPORTED_AGENTS)))) return "";
     // Reuse keys where possible. An agent that has left still owns its name under its old key, and an earlier attempt
     // that got no response may have registered `pendingKey`.
-    const stored = this.storedAgents.find((item) => item.id === id && item.used);
+    const isReplaced = (item) => item.wasActive && this.statuses.get(id) === "other_key";
+    const stored = this.candidates.find((item) => item.id === id && item.used && !isReplaced(item));
     const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
     const agent = new Agent({ world: this.world, id, key, publicKey, ...credentials });
-    await agent.act("agent.register", { position }).catch((error) => {
+    await agent.act("agent.register", { position }).catch(async (error) => {
       // The kernel says "another key", and the gateway's admission check says "a different key".
-      if (error.code === "unauthorized" && /(another|a different) key/.test(error.message))
-        throw new Error(`The name ${id} is already taken. Choose another name, or import its key below.`);
+      if (error.code === "unauthorized" && /(another|a different) key|been replaced/.test(error.message))
+        throw new Error(await this.#explainTakenName({ id, key, publicKey }));
       if (error.code !== "already_exists") throw error;
     });
     this.pendingKey = null;
@@ -173,15 +229,24 @@ export class Player extends Agent {
     return lookCreated.then(() => "", (error) => `You joined, but your icon and color were not set: ${error.message}`);
   }
 
+  /** Return the message for a name that belongs to another key. Keep our key, in case it is assigned to that name. */
+  async #explainTakenName(agent) {
+    const message = `The name ${agent.id} is already taken. Choose another name, or import its key below.`;
+    if (!this.canChangeKeys || !(await this.store({ ...agent, used: Date.now() }))) return message;
+    await this.#readStore();
+    const assignment = `can assign the public key ${hex(agent.publicKey)} with an AgentKey resource`;
+    return `${message} If you have lost that key, the world's administrator ${assignment}.`;
+  }
+
   /** Load an agent's newest messages into `person.mail`. Delete old ones if a full mailbox would refuse new mail. */
   async readMail(person) {
     const entries = await this.fetchMail(person);
     person.mail = entries.slice(-MAIL_TO_KEEP).reverse();
-    if (!this.mustTrimMailbox || entries.length <= MAIL_TRIM_THRESHOLD || person.isClearing) return;
+    const mustTrim = this.protocolVersion < SELF_TRIMMING_MAILBOX_VERSION;
+    if (!mustTrim || entries.length <= MAIL_TRIM_THRESHOLD || person.isClearing) return;
     person.isClearing = true;
-    const agent = person === this.person ? this : new Agent({ world: this.world, ...person, ...credentials });
     try {
-      await agent.act("mailbox.clear", { up_to: Number(entries.at(-MAIL_TO_KEEP - 1).key.split("/")[2]) });
+      await this.actAs(person, "mailbox.clear", { up_to: Number(entries.at(-MAIL_TO_KEEP - 1).key.split("/")[2]) });
     } catch (error) {
       if (error.code !== "not_found") throw error; // another client of this agent has already deleted them
     } finally {
@@ -243,7 +308,7 @@ export function confirmAction(question, confirmLabel) {
 }
 
 /** Create a form that calls `submit`, and shows the text that it returns or the error that it throws. */
-function createForm(id, fields, label, submit) {
+export function createForm(id, fields, label, submit) {
   const status = el("p", { role: "status" });
   const button = el("button", { className: "main", textContent: label });
   const form = el("form", { id }, ...fields, button, status);
@@ -266,6 +331,24 @@ function createForm(id, fields, label, submit) {
 }
 
 const labeled = (text, input) => el("label", {}, text, input);
+
+/** Create a box with a public key, and a button that copies it. */
+export const createKeyBox = (publicKey) => createCopyBox(el("code", {}, hex(publicKey)), hex(publicKey));
+
+/** Create the section that shows the public key of the active agent, and replaces the key. */
+export function createKeySection(me) {
+  const saveKeyFile = el("input", { type: "checkbox" });
+  const keyBox = el("div", {}, createKeyBox(me.person.publicKey));
+  const fields = [keyBox, el("label", { className: "check" }, saveKeyFile, "Download a backup of my new key")];
+  const form = createForm("rekey-form", fields, "Replace key", async () => {
+    const question = `Replace the key of ${me.id}? Backups, programs and other devices with the old key stop working.`;
+    if (!(await confirmAction(question, "Replace"))) return "";
+    await me.rekey({ saveKeyFile: saveKeyFile.checked });
+    return "The key was replaced.";
+  });
+  const update = () => me.person && keyBox.replaceChildren(createKeyBox(me.person.publicKey));
+  return Object.assign(el("details", { id: "own-key" }, el("summary", {}, "Public key"), form), { update });
+}
 
 const ICONS = ["🙂", "😎", "🧙", "🤖", "🦊", "🐻", "🐱", "🐸", "🦉", "🐙", "🌻", "⭐"];
 const COLORS = ["tomato", "orange", "gold", "seagreen", "teal", "royalblue", "orchid", "hotpink", "sienna"];
@@ -370,7 +453,7 @@ export function createActionForm(me, description, to, recentActions) {
   const matchesWildcard = (kind) => wildcards.some((pattern) => kind.startsWith(pattern.slice(0, -1)));
   const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(matchesWildcard)]);
   const isBuiltIn = (name) => Object.hasOwn(description.actions, name);
-  const options = [...kinds].filter((name) => !/\*$|^agent\.(register|leave)$/.test(name));
+  const options = [...kinds].filter((name) => !/\*$|^agent\.(register|leave|rekey)$/.test(name));
   const modulesFirst = (name) => (isBuiltIn(name) ? 1 : 0);
   options.sort((a, b) => modulesFirst(a) - modulesFirst(b));
   const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((name) => new Option(name)));

@@ -75,7 +75,7 @@ async function refreshOperatorView() {
   const request = (loaded = { agent: me.id, height: live.height });
   isLoading = true;
   try {
-    const agentView = await inSession(() => me.view());
+    const agentView = await inSession(() => me.clientOf(me.person).view());
     if (request === loaded) renderAgentView(operatorBox, agentView);
   } catch (error) {
     if (request === loaded) renderViewMessage(operatorBox, error.message, "bad");

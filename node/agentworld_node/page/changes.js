@@ -50,6 +50,11 @@ export function diffScenes(oldScene, newScene) {
   });
   compare("object", "objects", objectSummary);
   compare("agent", "agents", agentSummary);
+  // Two worlds usually have different keys for the same id, which is no change.
+  for (const [id, after] of oldScene.world ? [] : newScene.agentKeys) {
+    const before = oldScene.agentKeys.get(id) ?? after;
+    if (before !== after) rows.push({ kind: "agent", id, path: ["public key"], before, after });
+  }
   return rows;
 }
 

@@ -3,9 +3,13 @@
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
 // absolute URLs. clients/typescript bundles this module and its imports into a package.
 
-import { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
+import { invalidSetting, splitTokenLink } from "./credentials.js";
+import { ActionNotTaken, GatewayError, inWords } from "./errors.js";
+import { createFileKeyStore } from "./keyfile.js";
+import { createBrowserKeyStore } from "./keystore.js";
 import { findSchemaViolation } from "./payloads.js";
 import {
+  keyRecoveries,
   nullIfNotFound,
   readInbox,
   readPlayerRoute,
@@ -14,6 +18,8 @@ import {
   readVisibleRows,
 } from "./player.js";
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
+import { createWrongKeyError, replaceKey, resumeKeyChange, useKeyStore } from "./rekey.js";
+import { holdNewActions, prepareAction, queueOf, submitAndWait, submitInOrder, trackOutcome } from "./submission.js";
 import { readServerSentEvents, request, sleep } from "./transport.js";
 import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./wire.js";
 
@@ -32,7 +38,8 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 
@@ -181,50 +188,6 @@ export async function* follow({
   }
 }
 
-const noop = () => {};
-const lastSubmissions = new WeakMap(); // the most recent submission of each agent
-
-/**
- * Submit an action once the agent's previous action has reached the gateway, and return its receipt.
- *
- * A world refuses an action that arrives after one with a higher nonce, so concurrent requests must not overtake each
- * other. `pendingAction` is a promise of the signed action.
- */
-async function submitInOrder(agent, pendingAction) {
-  const previousDelivered = Promise.resolve(lastSubmissions.get(agent)?.ensureDelivered());
-  // The request below returns only when the action is committed, which is too long for the next action to wait. The
-  // next action therefore posts this one again without waiting for a block. Duplicates are executed only once.
-  const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
-  const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
-  lastSubmissions.set(agent, submission);
-  try {
-    // Wait for the previous action even if signing fails, or the next action could overtake it.
-    await Promise.allSettled([pendingAction, previousDelivered]);
-    return await submitAndWait(agent, await pendingAction);
-  } finally {
-    submission.ensureDelivered = noop;
-  }
-}
-
-/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
-async function submitAndWait(agent, action) {
-  let receipt;
-  try {
-    receipt = await postAction(agent, action, "?wait=committed");
-  } catch (error) {
-    if (error instanceof AccessDenied) throw Object.assign(error, { action });
-    if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
-    throw new OutcomeUnknown(error.message, action);
-  }
-  if (!receipt.ok) throw new ActionNotTaken(`refused: ${receipt.message}`, receipt.code);
-  return receipt;
-}
-
-async function postAction({ gateway, credentials }, { bytes }, query) {
-  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
-  return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
-}
-
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 
 /**
@@ -252,7 +215,10 @@ export class Agent {
     this.key = key;
     /** @type {Uint8Array} */
     this.publicKey = publicKey;
-    this.gateway = withTrailingSlash(gateway);
+    const link = splitTokenLink(gateway);
+    /** @type {string} */
+    this.gateway = withTrailingSlash(link.address);
+    token ??= link.token;
     // The token is wrapped in a function, so that logging the agent does not reveal it.
     /** @type {Credentials} */
     this.credentials = { token: typeof token === "string" ? () => token : token, ca };
@@ -260,14 +226,16 @@ export class Agent {
   }
 
   /**
-   * Sign an action without submitting it. It can be submitted at any time within ten minutes.
+   * Sign an action without submitting it. It can be submitted at any time within ten minutes, or until `rekey`.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
    * @returns {Promise<SignedAction>}
    */
   async sign(kind, payload) {
-    return signAction(prepareAction(this, kind, payload));
+    const copy = copyPayload(payload);
+    await queueOf(this).keyReady;
+    return signAction(prepareAction(this, kind, copy));
   }
 
   /**
@@ -279,7 +247,7 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async submit(action) {
-    return submitInOrder(this, Promise.resolve(action));
+    return trackOutcome(this, submitInOrder(this, Promise.resolve(action)));
   }
 
   /**
@@ -293,9 +261,23 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    // Copy the payload, because the caller may modify it before it is signed.
-    const action = prepareAction(this, kind, decode(encode(payload)));
-    return submitInOrder(this, checkPayload(this, kind, action.payload).then(() => signAction(action)));
+    return trackOutcome(this, signAndSubmit(this, kind, copyPayload(payload)));
+  }
+
+  /**
+   * Replace the agent's key. The agent keeps its id, state and rows. This needs protocol version 5.
+   *
+   * An agent from `connect` generates the new key, and stores it before it submits the change. After a crash at any
+   * step, `connect` finds the key that the ledger has. For any other agent, pass a `newKey` that you have stored.
+   * Earlier actions are completed first, and later ones are signed with the new key. Throws GatewayError, and the same
+   * errors as `act`. It is safe to call it again after an error.
+   * @param {import("./keys.js").Key} [newKey]
+   * @returns {Promise<void>}
+   */
+  rekey(newKey) {
+    const outcome = trackOutcome(this, queueOf(this).idle.then(() => replaceKey(this, newKey)));
+    holdNewActions(this);
+    return outcome;
   }
 
   /**
@@ -315,7 +297,7 @@ export class Agent {
    */
   async register(position) {
     const record = await readSigned(this, "agent", {}).catch((error) => {
-      if (error.reason === "wrong_key") throw new ActionNotTaken(error.message, error.code);
+      if (error.reason === "wrong_key") throw createWrongKeyError(this.id, this.publicKey);
       return nullIfNotFound(error); // a gateway of an earlier release lacks the route
     });
     if (record?.status === "active") return;
@@ -381,12 +363,46 @@ export class Agent {
   }
 }
 
-/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
-function prepareAction(agent, kind, payload) {
-  const { world, id, key, publicKey } = agent;
-  const time = Date.now();
-  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
-  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
+/** Copy a payload, because the caller may modify it before it is signed. */
+const copyPayload = (payload) => decode(encode(payload));
+
+/** Sign and submit an action. If another program has replaced the stored key meanwhile, sign it again with that key. */
+async function signAndSubmit(agent, kind, payload) {
+  const { keyReady, idle: earlierOutcomes } = queueOf(agent);
+  const prepared = keyReady.then(() => prepareAction(agent, kind, payload));
+  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
+  try {
+    return await submitInOrder(agent, signed);
+  } catch (error) {
+    if (!(error instanceof ActionNotTaken && error.code === "unauthorized")) throw error;
+    await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
+    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey))) throw error;
+    return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
+  }
+}
+
+/**
+ * Create an agent whose key is stored. After an interrupted `rekey`, it gets the key that the ledger has.
+ *
+ * The gateway names the world and, for a player token, the agent's `id`. In Node.js, the key is in `keyFile`. In a
+ * browser, it is in IndexedDB. A missing key is generated. Throws GatewayError.
+ * @template [Actions=Record<string, Record<string, any>>]
+ * @param {Credentials & { gateway?: string, id?: string, keyFile?: string }} [who]
+ * @returns {Promise<Agent<Actions>>}
+ */
+export async function connect({ gateway = "", id, keyFile, token, ca } = {}) {
+  if (!keyFile && !globalThis.indexedDB)
+    throw invalidSetting("keyFile", "is required; set it to the path at which the agent's key is to be kept");
+  const { world_id: world, key_scope: keyScope, agent_id: tokenAgent } = await playerWorld({ gateway, token, ca });
+  id ??= tokenAgent;
+  if (!id) throw invalidSetting("id", "is required, because no player token names the agent; choose an id");
+  if (tokenAgent && id !== tokenAgent)
+    throw invalidSetting("id", `the token is for the agent ${tokenAgent}, not ${id}; omit id, or use another token`);
+  const store = keyFile ? createFileKeyStore(keyFile) : createBrowserKeyStore(keyScope, id);
+  const { key, publicKey } = await store.open();
+  const agent = useKeyStore(new Agent({ gateway, world, id, key, publicKey, token, ca }), store);
+  await resumeKeyChange(agent);
+  return agent;
 }
 
 /**
@@ -407,9 +423,11 @@ export class Prover {
    * @param {Credentials} [credentials]
    */
   constructor(genesisHash, gateway = "", { token, ca } = {}) {
-    this.#credentials = { token, ca };
+    const link = splitTokenLink(gateway);
+    this.#credentials = { token: token ?? link.token, ca };
     this.genesisHash = genesisHash;
-    this.gateway = withTrailingSlash(gateway);
+    /** @type {string} */
+    this.gateway = withTrailingSlash(link.address);
   }
 
   async #fetchCbor(path) {

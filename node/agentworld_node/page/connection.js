@@ -8,8 +8,9 @@ import { description } from "./client.js";
 import { trustGenesis } from "./details.js";
 import { $, formatTime } from "./dom.js";
 import { fetchScene, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
-import { followAsPlayer } from "./playermode.js";
-import { credentials, get, session, sessionEvents } from "./session.js";
+import { followAsPlayer, showWaiting } from "./playermode.js";
+import { refreshPeople } from "./playing.js";
+import { credentials, get, getPlayerWorld, session, sessionEvents } from "./session.js";
 import { loadHistory, openUrlFragment } from "./time.js";
 import { draw, notify, scheduleDraw, view } from "./view.js";
 
@@ -29,7 +30,8 @@ export async function connect() {
     attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
   stream.abort();
   try {
-    const world = await get("v1/player/world"); // every role may use this route, and the response names the role
+    // Every role may use this route, and the response names the role.
+    const world = await getPlayerWorld("", undefined, (error) => attempt === currentAttempt && showWaiting(error));
     if (attempt !== currentAttempt) return;
     if (session.isPlayer) {
       stream = new AbortController();
@@ -47,7 +49,7 @@ export async function connect() {
       }
       genesis = status.genesis_hash;
       trustGenesis(genesis);
-      view.me = await Player.load(status.world_id, genesis);
+      view.me = await Player.load({ world: status.world_id, genesis });
       $("world").textContent = document.title = status.world_id;
     } else if (view.canAct !== couldAct) {
       if (view.selection.acting) view.selection = {};
@@ -85,6 +87,8 @@ function onBlock(block) {
   view.live.add(block);
   scheduleDraw();
   if (view.live.outdated) connect();
+  const isOwnKeyChange = ({ kind, payload }) => kind === "agent.key_changed" && view.me.hasKeyFor(payload.agent_id);
+  if (block.events.some(isOwnKeyChange)) refreshPeople().catch(showDisconnected);
 }
 
 /** Poll the node's status and update the health indicator. Also refresh stale row counts and the histogram. */

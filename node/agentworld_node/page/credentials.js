@@ -1,4 +1,4 @@
-// The bearer token and the CA of a request, and their defaults from the environment of Node.js.
+// The bearer token and the trusted certificates of a request: from options, from a link, or from the environment.
 
 import { AccessDenied, GatewayError } from "./errors.js";
 
@@ -6,8 +6,27 @@ const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
 const NULL_BODY_STATUSES = [204, 205, 304];
 const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
+const MAX_TOKEN_LENGTH = 8000;
+// A path may follow the token, because callers append one to the address of their gateway.
+const TOKEN_LINK = /^(?<base>[^#]*?)\/?#token=(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
+
+/** Split an address such as URL/#token=TOKEN into the `address` without the token, and the `token` if there is one. */
+export function splitTokenLink(address) {
+  const { base, token, path = "/" } = String(address).trim().match(TOKEN_LINK)?.groups ?? {};
+  return token === undefined ? { address } : { address: base + path, token: unescapeToken(token) };
+}
+
+/** Decode the percent escapes of a token from a link. */
+export function unescapeToken(token) {
+  try {
+    return decodeURIComponent(token);
+  } catch {
+    return token; // the token contains a percent sign that is not an escape
+  }
+}
 
 /** Return the token of the environment for a request to `url`, or "". A token file is read for every request. */
 export function environmentToken(url) {
@@ -29,12 +48,12 @@ function readFile(path, variable) {
 }
 
 /** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
-function builtinModule(name, setting) {
+export function builtinModule(name, setting) {
   if (globalThis.process?.getBuiltinModule) return process.getBuiltinModule(name);
   throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
 }
 
-const invalidSetting = (setting, problem) =>
+export const invalidSetting = (setting, problem) =>
   new GatewayError(`${setting}: ${problem}`, { code: "invalid_field", retryable: false });
 
 /**
@@ -51,13 +70,49 @@ export async function resolveToken(token) {
     throw Object.assign(new AccessDenied(`the token is not available: ${cause?.message ?? cause}`, error), { cause });
   }
   const text = typeof value === "string" ? unquote(unquote(value).replace(PASTED_PREFIX, "")) : null;
-  if (text !== null && /^[!-~]{0,1024}$/.test(text)) return text;
-  const message = "the token must be a string of up to 1024 visible ASCII characters without spaces; copy it again";
+  if (text !== null && text.length <= MAX_TOKEN_LENGTH && /^[!-~]*$/.test(text)) return text;
+  const format = `a string of up to ${MAX_TOKEN_LENGTH} visible ASCII characters without spaces`;
+  const message = `the token must be ${format}; copy it again`;
   throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
 }
 
+/**
+ * Return the TLS options for a URL, or null if `fetch` and the system's CAs are to be used. Throws GatewayError.
+ *
+ * A share link pins a certificate by its fingerprint. A browser cannot check that, and asks its user instead.
+ */
+export function resolveTrust(url, ca, signal) {
+  if (!url.startsWith("https:")) return null;
+  const { fingerprint } = new URL(url).pathname.match(PINNED_LINK)?.groups ?? {};
+  if (fingerprint && globalThis.process?.getBuiltinModule)
+    return { defaultPort: 443, createConnection: (target, done) => connectPinned(target, fingerprint, signal, done) };
+  const pem = resolveCa(ca);
+  // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
+  return pem ? { ca: pem, rejectUnauthorized: true, allowPartialTrustChain: true } : null;
+}
+
+/** Open a TLS connection, and pass it to `done` only if the certificate matches, so that no secret is sent before. */
+function connectPinned({ host, port }, fingerprint, signal, done) {
+  const socket = builtinModule("node:tls", "gateway").connect({ host, port, rejectUnauthorized: false });
+  const abort = () => socket.destroy(new Error("the connection was not established"));
+  const finish = (error) => {
+    signal?.removeEventListener("abort", abort);
+    socket.off("error", finish).off("timeout", abort);
+    if (error) socket.destroy();
+    done(error, socket);
+  };
+  signal?.addEventListener("abort", abort);
+  socket.setTimeout(SOCKET_IDLE_TIMEOUT_MS).on("timeout", abort).on("error", finish);
+  socket.once("secureConnect", () => {
+    const digest = builtinModule("node:crypto", "gateway").createHash("sha256");
+    const matches = digest.update(socket.getPeerCertificate().raw ?? "").digest("base64url") === fingerprint;
+    const mismatch = { code: "CERT_NOT_PINNED", message: "it does not match the fingerprint in the link" };
+    finish(matches ? null : Object.assign(new Error(), mismatch));
+  });
+}
+
 /** Return the PEM text of the option `ca` or its default, or "" for the system's CAs. Throws GatewayError. */
-export function resolveCa(ca) {
+function resolveCa(ca) {
   const file = globalThis.process?.env?.AGENTWORLD_CA_FILE;
   if (ca === "" || (!ca && !file)) return "";
   const setting = ca ? "ca" : "AGENTWORLD_CA_FILE";
@@ -70,14 +125,12 @@ export function resolveCa(ca) {
 }
 
 /**
- * Send a request like `fetch`, but trust only the certificates in `ca`, and never follow a redirect.
+ * Send a request like `fetch`, but with the TLS options `trust`, and never follow a redirect.
  *
  * The `fetch` of Node.js takes a CA only through a package that would become a dependency.
  */
-export function fetchWithCa(url, ca, { method, headers, body, signal }) {
+export function fetchWithTrust(url, trust, { method, headers, body, signal }) {
   return new Promise((resolve, reject) => {
-    // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
-    const trust = { ca, rejectUnauthorized: true, allowPartialTrustChain: true };
     const options = { method, headers, signal, ...trust, timeout: SOCKET_IDLE_TIMEOUT_MS };
     const outgoing = builtinModule("node:https", "ca").request(url, options);
     outgoing.on("error", reject).on("timeout", () => outgoing.destroy(new Error("the connection timed out")));

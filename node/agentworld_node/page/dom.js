@@ -52,6 +52,21 @@ export const tableCell = (value) =>
     ? el("td", { className: "number", textContent: formatNumber(value) })
     : el("td", { className: value?.line ? "number" : "" }, value instanceof Node ? value : String(value));
 
+/** Create a box with a `code` element, and a button that copies `text`. */
+export function createCopyBox(code, text) {
+  const button = el("button", { type: "button", textContent: "Copy" });
+  button.onclick = async () => {
+    try {
+      await navigator.clipboard.writeText(text);
+      button.textContent = "Copied";
+    } catch {
+      // The clipboard API exists only on HTTPS and localhost, and the browser may deny its use.
+      getSelection().selectAllChildren(code);
+    }
+  };
+  return el("div", { className: "command" }, code, button);
+}
+
 /** Make the browser download `text` as a file. */
 export function download(name, text) {
   const href = URL.createObjectURL(new Blob([text]));

@@ -75,7 +75,7 @@ export function showEvents(scene, selection, select, isLive) {
     const line = el("span", {}, ...summary, ...consequences.map((parts) => el("em", {}, " → ", ...parts)));
     if (row.refused) line.className = "bad";
     const time = row.time === null ? [] : [el("i", {}, formatTime(row.time))];
-    const cells = [el("i", {}, formatNumber(row.height)), ...time, el("b", {}, row.actor), line];
+    const cells = [el("i", {}, formatNumber(row.height)), ...time, el("b", { title: row.actor }, row.actor), line];
     return el("li", {}, select ? el("button", { onclick: () => select(row) }, ...cells) : el("p", {}, ...cells));
   }, (item, row) => row !== PLACEHOLDER_ROW && setCurrent(item.firstChild, row === selection.row));
 }

@@ -11,12 +11,15 @@ const READ_TIMEOUT_MS = 30_000; // in addition to the time for which a request a
 const EVENT_WAIT_SECONDS = 20;
 const EVENT_RETRY_DELAY_MS = 1000;
 const ROW_PAGE_SIZE = 256;
+const MAX_KEY_CHANGES = 16; // during one read
 
 /**
  * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
+ *
+ * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  * @typedef {{
  *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
- *   now_ms: number, paused: boolean, description: any,
+ *   now_ms: number, paused: boolean, description: any, agent_id?: string,
  * }} PlayerWorld
  */
 
@@ -62,8 +65,35 @@ export function readPlayerRoute(gateway, route, query, { signal, ...options }) {
 
 const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
 
-/** Send a request that is signed with an agent's key, and return the parsed JSON. */
+/**
+ * For each agent with stored keys, a function that is called with a public key that the gateway has rejected.
+ *
+ * It switches the agent to the stored key that the ledger has, and returns whether that is another key.
+ */
+export const keyRecoveries = new WeakMap();
+
+/** Send a request that is signed with an agent's key, and return the parsed JSON. It follows a change of the key. */
 export async function readSigned(agent, route, query, signal) {
+  for (let keyChanges = 0; ; keyChanges++) {
+    const signer = { ...agent };
+    try {
+      return await readWithKey(signer, route, query, signal);
+    } catch (error) {
+      if (error.reason !== "wrong_key" || keyChanges === MAX_KEY_CHANGES) throw error;
+      if (!(await keyRecoveries.get(agent)?.(signer.publicKey))) throw error;
+    }
+  }
+}
+
+/** Return the gateway's record of an agent, or null if the agent's id belongs to another key than the given one. */
+export function readRecord(agent, { key, publicKey }) {
+  return readWithKey({ ...agent, key, publicKey }, "agent", {}).catch((error) => {
+    if (error.reason === "wrong_key") return null;
+    throw error;
+  });
+}
+
+async function readWithKey(agent, route, query, signal) {
   try {
     return await signAndRead(agent, route, query, signal);
   } catch (error) {

@@ -3,15 +3,15 @@
 // The page waits for the next block with a long poll, and then loads the active agent's view, new events and open
 // tables. It builds a small scene from them, so that the map, the event list and the forms work as for an operator.
 
-import { Player } from "./acting.js";
 import { renderAgentView, renderViewMessage, splitTableName } from "./agentview.js";
 import { invalidateDetails } from "./choosing.js";
-import { Agent, toJson } from "./client.js";
+import { toJson } from "./client.js";
 import { $, el, syncChildren } from "./dom.js";
-import { nullIfNotFound, readSigned, sortedRows } from "./player.js";
+import { BoundPlayer, readAs, RestrictedPlayer } from "./identity.js";
+import { nullIfNotFound, sortedRows } from "./player.js";
 import { readMail, refreshPeople } from "./playing.js";
 import { isPrivateTable } from "./privacy.js";
-import { credentials, get, inSession } from "./session.js";
+import { getPlayerWorld } from "./session.js";
 import { rowTable } from "./tables.js";
 import { sleep, withDeadline } from "./transport.js";
 import { draw, notify, onDraw, view } from "./view.js";
@@ -23,39 +23,11 @@ const HISTORY_BLOCKS = 2000; // how far back the event list starts
 const RETAINED_EVENTS = 4000;
 const MAX_EVENT_PAGES = 8; // per update, so that a long history does not delay the view
 const [TABLE_PAGE_ROWS, MAX_TABLE_ROWS, INITIALLY_OPEN_TABLES] = [50, 1000, 3];
-const [MAX_MAP_TABLES, MAX_MAP_ROWS, MAX_MAIL] = [8, 256, 256];
+const [MAX_MAP_TABLES, MAX_MAP_ROWS] = [8, 256];
 
-/** Send a signed request as one of the user's agents. */
-const readAs = (person, route, query, signal) =>
-  inSession(() => readSigned(new Agent({ world: view.me.world, ...person, ...credentials }), route, query, signal));
-
-/** Return null for the error of an agent that does not exist or has another key, and throw any other error. */
+/** Return null for the error of an agent that does not exist, is banned or has another key. Throw any other error. */
 function nullIfNotOwned(error) {
-  return error.reason === "wrong_key" ? null : nullIfNotFound(error);
-}
-
-/** The user's agents in a world whose state the user may not read. */
-class RestrictedPlayer extends Player {
-  async fetchProtocolVersion() {
-    return world.rules;
-  }
-
-  async isRegistered(person) {
-    const agent = new Agent({ world: this.world, ...person, ...credentials });
-    const record = await inSession(() => readSigned(agent, "agent", {})).catch(nullIfNotOwned);
-    return record?.status === "active";
-  }
-
-  /** A player cannot search for the agents of a key, so try the entered name and the name of the key's file. */
-  async findAgentsOf(importedKeys, id) {
-    const names = ({ fileName }) => new Set([id, fileName.match(/^[a-z0-9-]+/)?.[0] ?? id]);
-    return importedKeys.flatMap((item) => [...names(item)].map((name) => ({ ...item, id: name })));
-  }
-
-  async fetchMail(person) {
-    const page = await readAs(person, "rows", { table: "mail", limit: MAX_MAIL });
-    return sortedRows(page).map(([key, value]) => ({ key: `mail/${person.id}/${key}`, value }));
-  }
+  return ["wrong_key", "agent_banned"].includes(error.reason) ? null : nullIfNotFound(error);
 }
 
 let world = null; // the latest response of /v1/player/world
@@ -81,8 +53,8 @@ export async function followAsPlayer(firstResponse, signal, reconnect) {
     showStatus();
     draw();
     await sleep(UPDATE_INTERVAL_MS);
-    const path = `v1/player/world?after=${world.height}&wait_s=${hasMoreEvents ? 0 : POLL_WAIT_SECONDS}`;
-    response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline) => get(path, deadline));
+    const query = `?after=${world.height}&wait_s=${hasMoreEvents ? 0 : POLL_WAIT_SECONDS}`;
+    response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline) => getPlayerWorld(query, deadline, showWaiting));
   }
 }
 
@@ -92,11 +64,14 @@ async function adoptWorld(response) {
   world = response;
   if (view.me?.world !== world.world_id || view.me.genesis !== world.key_scope) {
     if (view.me) notify("The world was recreated. Its previous state and history are no longer available here.");
-    view.me = await RestrictedPlayer.load(world.world_id, world.key_scope);
+    const { world_id: worldId, key_scope: genesis, agent_id: agentId, rules: protocolVersion } = world;
+    const PlayerClass = agentId ? BoundPlayer : RestrictedPlayer;
+    view.me = await PlayerClass.load({ world: worldId, genesis, agentId, protocolVersion });
     feed = createFeed(null);
     $("world").textContent = world.world_id;
     invalidateDetails();
   }
+  view.me.protocolVersion = world.rules;
   if (previous && toJson(world.description) === toJson(view.description)) return;
   view.description = world.description;
   showRules(world.description.modules);
@@ -113,12 +88,16 @@ async function update(signal) {
     return false;
   }
   if (feed.agent !== person.id) feed = createFeed(person.id);
-  const agentView = await readAs(person, "view", {}, signal).catch(nullIfNotOwned);
-  if (!agentView) {
-    await refreshPeople();
-    view.live ??= buildScene([]);
-    return false;
-  }
+  // The agent's key may be replaced between any two of its requests.
+  const hasMoreEvents = await loadFeed(person, signal).catch(nullIfNotOwned);
+  if (hasMoreEvents !== null) return hasMoreEvents;
+  await refreshPeople();
+  view.live ??= buildScene([]);
+  return view.me.person !== person; // load the view of the new key without waiting for a block
+}
+
+async function loadFeed(person, signal) {
+  const agentView = await readAs(person, "view", {}, signal);
   feed.view = agentView;
   const [hasMoreEvents, entries] = await Promise.all([
     loadEvents(person, signal),
@@ -237,6 +216,13 @@ function showRules(modules) {
   const parts = Object.entries(modules).flatMap(renderModule);
   if (!parts.length) parts.push(el("p", { className: "soft" }, "This world has only the built-in actions."));
   $("rules").replaceChildren(...parts);
+}
+
+/** Show why the gateway cannot answer for now, such as an issuer whose keys it does not know yet. */
+export function showWaiting({ message }) {
+  $("state").className = "bad";
+  $("state").textContent = "Waiting";
+  $("more").textContent = `${message}. Retrying automatically…`;
 }
 
 function showStatus() {

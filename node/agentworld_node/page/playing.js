@@ -1,15 +1,17 @@
 // The user's participation in the world: joining, walking, acting and reading messages.
 
-import { confirmAction, createActionForm, createJoinForms } from "./acting.js";
+import { confirmAction, createActionForm, createJoinForms, createKeySection } from "./acting.js";
 import { operatorViewSection } from "./agentview.js";
 import { ActionNotTaken } from "./client.js";
 import { showDetails } from "./details.js";
 import { $, el, syncChildren } from "./dom.js";
+import { createEntryPanel } from "./entry.js";
 import { session } from "./session.js";
 import { notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatValue } from "./world.js";
 
 const MAIL_INTERVAL_MS = 3000;
+const ABSENCES = { other_key: "now has a key that this browser does not have", banned: "is banned from this world" };
 
 let map = null;
 
@@ -21,11 +23,17 @@ const withUnreadCount = (text, count) => (count ? `${text} · ${count} new` : te
 const personSelect = el("select", { id: "who", ariaLabel: "Active agent" });
 const mailList = el("ul", { id: "mail", ariaLabel: "Messages" });
 let reopen = () => {}; // rebuilds the acting panel
+let shown = {}; // the `entry` or the `person` with its `keySection` that the panel was last built for
 
 /** Show the acting panel: the forms for joining, or the mail and the action form of the active agent. */
 export function showActing(select) {
   const { me, live, selection, description } = view;
   reopen = (options) => select({ acting: true, ...options });
+  shown = {};
+  if (me.agentId && !me.id) {
+    shown = { entry: me.entry };
+    return showDetails(...createEntryPanel(me));
+  }
   if (!me.id || selection.joining) {
     const onJoined = (notice) => (notify(notice, "me"), reopen());
     const forms = createJoinForms(me, map.center.map(Math.round), onJoined);
@@ -41,12 +49,14 @@ export function showActing(select) {
   const canLeave = Boolean(description.actions["agent.leave"]);
   const leaveButton = el("button", { id: "leave", onclick: leave, hidden: !canLeave }, "Leave");
   personSelect.onchange = () => reopen(me.switchTo(me.people.find(({ id }) => id === personSelect.value)));
-  const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
+  const people = el("div", { className: "who pair" }, ...(me.agentId ? [] : [personSelect, addButton]), leaveButton);
   const hintText = "To move, click or tap the map, or focus it and use the arrow keys.";
   const hint = el("p", { id: "move-hint", className: "soft" }, hintText);
   const focused = document.activeElement;
   const form = createActionForm(me, description, recipient, recentActions);
-  showDetails(me.id, people, mailList, form, hint, ...(session.isPlayer ? [] : [operatorViewSection()]));
+  shown = { person: me.person, keySection: me.canChangeKeys ? createKeySection(me) : null };
+  const parts = me.agentId ? [mailList, form, hint, people] : [people, mailList, form, hint];
+  showDetails(me.id, ...parts, ...(session.isPlayer ? [] : [operatorViewSection()]), shown.keySection ?? "");
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }
@@ -62,8 +72,10 @@ export async function refreshPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
   if (!(await me.refresh())) return;
-  if (id && !me.people.some((agent) => agent.id === id)) notify(`${id} has left this world.`, "me");
-  if (view.selection.acting && !view.selection.joining && count !== me.people.length) reopen();
+  // The panel of a player with a ticket explains an absence itself.
+  if (id && !me.agentId && !me.people.some((agent) => agent.id === id))
+    notify(`${id} ${ABSENCES[me.statuses.get(id)] ?? "has left this world"}.`, "me");
+  if (!me.agentId && view.selection.acting && !view.selection.joining && count !== me.people.length) reopen();
   scheduleDraw();
 }
 
@@ -104,6 +116,13 @@ onDraw(() => {
   const { me } = view;
   const { person } = me;
   const people = me.people ?? [];
+  if (person && shown.person && shown.person !== person) {
+    shown.person = person;
+    shown.keySection?.update();
+  }
+  // The page itself takes a player with a ticket into the world, and no form reports the result.
+  const isOutdated = person ? shown.entry : shown.entry !== me.entry;
+  if (me.agentId && isOutdated) queueMicrotask(reopen);
   syncChildren(mailList, person?.mail ?? [], ({ key }) => key, renderMessage);
   if (person && unreadCount(person) && view.selection.acting && mailList.isConnected && !document.hidden)
     me.store(Object.assign(person, { read: person.mail[0].key }));
@@ -128,6 +147,6 @@ setInterval(() => {
   // A player's scene lacks most agents, so a missing one has not necessarily left.
   const mayHaveLeft = ({ id }) => !session.isPlayer && !live.agents.has(id);
   // A failure is retried by the next poll.
-  if (!me.people || me.people.some(mayHaveLeft)) refreshPeople().catch(() => {});
+  if (me.needsRefresh || me.people.some(mayHaveLeft)) refreshPeople().catch(() => {});
   new Set([me.person, me.people?.[pollIndex++ % me.people.length]]).forEach(readMail);
 }, MAIL_INTERVAL_MS);

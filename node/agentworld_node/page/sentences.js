@@ -5,6 +5,8 @@ export const SENTENCES = {
   "agent.moved": "[{agent_id} ]moved to {to}",
   "agent.left": "[{agent_id} ]left the world",
   "agent.left by a module": "{agent_id} was removed by {module_id}: {reason}",
+  "agent.key_changed": "{agent_id} has a new key",
+  "agent.key_changed to none": "{agent_id} was banned",
   "object.created": "[{owner} ]created [object ]{object_id}: {data}",
   "object.updated": "[{owner} ]updated [object ]{object_id}: {data}",
   "object.deleted": "[{owner} ]deleted [object ]{object_id}",

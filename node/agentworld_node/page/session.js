@@ -1,10 +1,12 @@
 // The token of this tab, and the requests that carry it. Every request of the page to its gateway goes through here.
 //
-// The token is kept in sessionStorage, so it survives a reload and ends with the tab. Once the gateway has rejected it,
-// the session is locked: requests fail without being sent, until the user signs in again.
+// The token is kept in sessionStorage, so it survives a reload and ends with the tab. A token that names an agent moves
+// to tickets.js instead. Once the gateway has rejected the token, the session is locked: requests fail without being
+// sent, until the user signs in again. A sign-on proxy adds a token of its own, which the page never sees.
 
 import { AccessDenied, fromJson } from "./client.js";
-import { resolveToken } from "./credentials.js";
+import { resolveToken, splitTokenLink, unescapeToken } from "./credentials.js";
+import { forgetTicket, onTicketChange, storedTicket, storeTicket } from "./tickets.js";
 import { request } from "./transport.js";
 
 // A reverse proxy can serve several worlds under one origin.
@@ -21,16 +23,23 @@ export const session = {
   isGuest: false, // whether the page was opened with a link from `agentworld share`
   isReadOnly: false, // whether the token, the share link or the anonymous role only allows reading
   isPlayer: null, // whether the role is Player, which may read only through the player API; null until it is known
+  agentId: null, // the agent that the token names, or ""; null until it is known
+  isFromLink: Boolean(storedTicket()), // whether the token came from a link and not from the prompt
 };
 
-/** Emits "change" when `session` has changed, and "signin" when the page must reconnect with another token. */
+/**
+ * Emits "change" when `session` has changed, "signin" when the page must reconnect with another token, and "accepted"
+ * whenever the gateway has confirmed the token.
+ */
 export const sessionEvents = new EventTarget();
 const emit = (type) => sessionEvents.dispatchEvent(new Event(type));
 
 let unstoredToken = null; // the token, if the browser blocks sessionStorage
 
 /** Return the token of this tab, or "". */
-export function currentToken() {
+export const currentToken = () => tabToken() || storedTicket();
+
+function tabToken() {
   try {
     return unstoredToken ?? sessionStorage.getItem(STORAGE_KEY) ?? "";
   } catch {
@@ -57,19 +66,49 @@ export async function inSession(sendRequest) {
   try {
     return await sendRequest();
   } catch (error) {
-    if (error instanceof AccessDenied && SIGN_IN_REASONS.includes(error.reason) && !session.denial) {
+    // A proxy may renew its token at any time, and a token from the prompt would not get past it.
+    if (isProxyDenial(error)) error.message = "Your sign-in is no longer valid. Reload this page to sign in again";
+    else if (error instanceof AccessDenied && locksSession(error) && !session.denial) {
       session.denial = error;
-      storeToken("");
+      if (error.reason !== "agent_banned") storeToken(""); // after a reload, a banned player gets the same answer
       emit("change");
     }
     throw error;
   }
 }
 
+// Without a player token, a ban concerns only one of the user's agents.
+const locksSession = ({ reason }) =>
+  SIGN_IN_REASONS.includes(reason) || (reason === "agent_banned" && session.agentId !== "");
+
+/** Return whether a sign-on proxy has sent an invalid token, or has refused a player that it had signed in. */
+function isProxyDenial(error) {
+  if (error.code !== "unauthenticated" || currentToken() || session.denial) return false;
+  return error.reason === "invalid_token" || (Boolean(session.agentId) && !error.reason);
+}
+
+/**
+ * Return the receipt of an agent's action, for which `outcome` is a promise.
+ *
+ * If a player's token expires on the way, the same signed action is submitted again after the renewal. The player
+ * would otherwise repeat an action that may have been executed.
+ */
+export async function acrossRenewals(agent, outcome) {
+  for (;;) {
+    try {
+      return await outcome;
+    } catch (error) {
+      if (!session.agentId || !error.action || error.code !== "unauthenticated") throw error;
+      await new Promise((resolve) => sessionEvents.addEventListener("accepted", resolve, { once: true }));
+      outcome = agent.submit(error.action);
+    }
+  }
+}
+
 /** Send a request with the token and return the successful response. */
-export async function send(path, accept, signal) {
+export async function send(path, accept, signal, onRetry) {
   const token = currentToken();
-  const response = await inSession(() => request(path, accept, { ...credentials, signal }));
+  const response = await inSession(() => request(path, accept, { ...credentials, signal, onRetry }));
   // If the user has signed in meanwhile, the headers describe the previous token.
   if (token === currentToken()) await readRole(response.headers);
   return response;
@@ -78,15 +117,33 @@ export async function send(path, accept, signal) {
 /** Send a GET request with the token, and return the parsed JSON. */
 export const get = async (path, signal) => fromJson(await (await send(path, "application/json", signal)).text());
 
+/** Fetch /v1/player/world, and learn from it which agent the token names. `onRetry` gets each temporary error. */
+export async function getPlayerWorld(query, signal, onRetry) {
+  const token = currentToken();
+  const world = fromJson(await (await send(`v1/player/world${query}`, "application/json", signal, onRetry)).text());
+  if (token !== currentToken()) return getPlayerWorld("", signal, onRetry);
+  const agentId = world.agent_id ?? "";
+  if (agentId && tabToken() && storeTicket(agentId, token)) storeToken("");
+  if (session.agentId !== null && session.agentId !== agentId) await reload();
+  if (session.agentId === null) {
+    session.agentId = agentId;
+    emit("change");
+  }
+  emit("accepted");
+  return world;
+}
+
+/** Reload the page, so that no data of another role or agent stays on the screen. The result never settles. */
+function reload() {
+  location.reload();
+  return new Promise(() => {});
+}
+
 /** Update `session` from the headers of a successful response. */
 async function readRole(headers) {
   const permission = headers.get(PERMISSION_HEADER);
   const isPlayer = permission === "player";
-  if (session.isPlayer !== null && session.isPlayer !== isPlayer) {
-    // Players and operators get different pages, and no data of the previous role may stay on the screen.
-    location.reload();
-    await new Promise(() => {}); // the caller must not continue with requests for the previous role
-  }
+  if (session.isPlayer !== null && session.isPlayer !== isPlayer) await reload();
   const acceptsTokens = permission !== null && headers.has("WWW-Authenticate");
   const isGuest = permission !== null && !acceptsTokens;
   const role = { acceptsTokens, isGuest, isPlayer, isReadOnly: permission === "look" };
@@ -104,26 +161,28 @@ export async function checkToken(token) {
 }
 
 /**
- * Use a token from now on, or none if it is "", and return whether it allows acting.
+ * Use a token or the token of a link from now on, or none for "". Return whether it allows acting.
  *
  * If the gateway rejects the token, this throws and keeps the previous one.
  */
 export async function signIn(text) {
-  const token = await resolveToken(text);
+  const token = await resolveToken(splitTokenLink(text).token ?? text);
   const mayAct = await checkToken(token);
-  useToken(token);
+  if (!token) forgetTicket();
+  useToken(token, false);
   return mayAct;
 }
 
-function useToken(token) {
+function useToken(token, isFromLink) {
   storeToken(token);
-  session.denial = null;
+  Object.assign(session, { denial: null, isFromLink });
   emit("change");
   emit("signin");
 }
 
 /** Forget the token, and reload the page so that nothing of the world stays on the screen. */
 export function signOut() {
+  if (!tabToken()) forgetTicket();
   storeToken("");
   location.reload();
 }
@@ -134,12 +193,13 @@ function takeTokenFromLink() {
   if (token === undefined) return;
   const heights = before || after;
   history.replaceState(null, "", location.pathname + location.search + (heights ? `#${heights}` : ""));
-  try {
-    useToken(decodeURIComponent(token));
-  } catch {
-    useToken(token); // the token contains a percent sign that is not an escape
-  }
+  useToken(unescapeToken(token), true);
 }
 
 takeTokenFromLink();
 addEventListener("hashchange", takeTokenFromLink);
+onTicketChange(() => {
+  if (tabToken()) return;
+  if (storedTicket()) useToken("", true);
+  else location.reload(); // the player has signed out in another tab
+});

@@ -12,7 +12,9 @@ function showError(text) {
   $("token").setAttribute("aria-invalid", String(Boolean(text)));
 }
 
-function openPrompt(explanation, errorText = "") {
+function openPrompt(explanation, errorText = "", title = "Sign in") {
+  $("sign-in-title").textContent = title;
+  dialog.classList.toggle("final", session.denial?.reason === "agent_banned");
   $("sign-in-reason").textContent = explanation;
   showError(errorText);
   $("sign-in-cancel").hidden = Boolean(session.denial);
@@ -22,8 +24,11 @@ function openPrompt(explanation, errorText = "") {
 
 /** Open the prompt for a locked session. If the world can be read without a token, offer that as well. */
 async function promptAfterDenial(denial) {
+  if (denial.reason === "agent_banned") return openPrompt(`${denial.message}.`, "", "You are banned");
   const hadToken = denial.reason !== "missing_token";
-  openPrompt("This world requires an access token.", hadToken ? denial.message : "");
+  const linkAdvice = "Ask the organizer for a new link, and open it in this browser.";
+  if (hadToken && session.isFromLink) openPrompt(linkAdvice, denial.message, "This link is not valid");
+  else openPrompt("This world requires an access token.", hadToken ? denial.message : "");
   const isPublic = hadToken && (await checkToken("").then(() => true, () => false));
   if (!isPublic || denial !== session.denial) return;
   $("sign-in-reason").textContent = "Enter another access token, or continue without one.";
@@ -45,15 +50,16 @@ async function submitToken(token) {
 }
 
 function render() {
-  const { acceptsTokens, denial, isPlayer, isReadOnly } = session;
+  const { acceptsTokens, agentId, denial, isPlayer, isReadOnly } = session;
   document.body.classList.toggle("locked", Boolean(denial));
   document.body.classList.toggle("player", Boolean(isPlayer));
+  document.body.classList.toggle("bound", Boolean(agentId));
   $("read-only").hidden = !(acceptsTokens && isReadOnly);
   $("player-role").hidden = !isPlayer;
-  $("sign-in").hidden = !(acceptsTokens && (isReadOnly || (isPlayer && !currentToken())));
+  $("sign-in").hidden = !(acceptsTokens && (isReadOnly || (isPlayer && !agentId && !currentToken())));
   $("sign-in").textContent = isPlayer ? "Sign in" : "Sign in to act";
   $("sign-in").classList.toggle("main", !isPlayer);
-  $("sign-out").hidden = !(acceptsTokens && currentToken());
+  $("sign-out").hidden = !((acceptsTokens || agentId) && currentToken());
   $("access").hidden = $("sign-in").hidden && $("sign-out").hidden && !isPlayer;
   if (denial && denial !== promptedDenial) promptAfterDenial(denial);
   promptedDenial = denial;

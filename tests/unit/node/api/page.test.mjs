@@ -312,3 +312,22 @@ assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places
 assert.deepEqual(village.resources.get("eve"), { power: 5 }, "they wait for her");
 assert.deepEqual(describeRow(village.eventRows.at(-1)), [sentence("agent.left by a module", "eve", "law", "debts")]);
 assert.deepEqual((await read("changes")).pairTableRows(village, still).unread, ["town/offers"]);
+
+// A scene follows the key of an agent. A ban deletes the agent's resources, and its row names the agent.
+const keyedEntries = ["ada", "bob"].flatMap((id) => [
+  { key: `agent/${id}`, value: { position: [0, 0], public_key: "aa" } },
+  { key: `resource/${id}/power`, value: { amount: 5 } },
+]);
+const [unchanged, keyed] = [new Scene(1, keyedEntries), new Scene(1, keyedEntries)];
+keyed.add(block(2, [did("k", "ada", "agent.rekey"), did("p", "dev", "proposal.approve")], [
+  event("agent.key_changed", { agent_id: "ada", old: "aa", new: "bb", by: "agent" }, "k"),
+  event("agent.left", { agent_id: "bob", reason: "banned" }, "p"),
+  event("agent.key_changed", { agent_id: "bob", old: "aa", new: null, by: "governance" }, "p"),
+  event("agent.key_changed", { agent_id: "reserved", old: null, new: "cc", by: "governance" }, "p"),
+  event("object.swept", { owner: "bob", done: true }, ""),
+]));
+assert.deepEqual([[...keyed.agentKeys], [...keyed.resources.keys()]], [[["ada", "bb"]], ["ada"]]);
+assert.deepEqual(describeRow(keyed.eventRows.at(-1)), [
+  `bob ${sentence("agent.left")}`, sentence("agent.key_changed to none", "bob"), sentence("agent.key_changed", "reserved"),
+]);
+assert.deepEqual(diffScenes(unchanged, keyed).at(-1), { kind: "agent", id: "ada", path: ["public key"], before: "aa", after: "bb" });

@@ -49,6 +49,12 @@ async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_pat
     block = node.node.ledger.block(node.height)
     assert printed == [(0, "ivy moved in block 2\n"), (0, f"[ 3, 4 ] {block.state_root}\n")]
 
+    program = code_block("Keep and replace a key", "js", page="docs/guides/typescript-agents.md")
+    program = program.replace("http://127.0.0.1:8080", node.url).replace("una.pem", str(tmp_path / "una.pem"))
+    assert await run(tmp_path, program) == (0, "")
+    async with connect(node.url, key=tmp_path / "una.pem", agent="una") as una:
+        assert (await una.view())["active"]
+
 
 async def test_committed_bundle_matches_the_build_output(tmp_path: Path) -> None:
     shutil.copytree(PAGE_DIR, tmp_path / PAGE_DIR.relative_to(ROOT))
@@ -232,6 +238,22 @@ async def test_retries_stop_when_the_same_error_repeats(tmp_path: Path) -> None:
         status, printed = await run(tmp_path, program)
     assert (status, len(asked)) == (1, 25)
     assert "is at height 5" in printed
+
+
+async def test_key_change_in_an_older_world_names_the_upgrade_and_stores_no_key(tmp_path: Path) -> None:
+    async def world(_request: web.Request) -> web.Response:
+        return web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 4})
+
+    app = web.Application()
+    app.router.add_get("/v1/player/world", world)
+    async with TestServer(app) as server:
+        program = f"""
+import {{ connect }} from "agent-world";
+await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/keys/ivy.pem" }})).rekey();
+"""
+        _, printed = await run(tmp_path, program)
+    assert "spec.governance.rules to 5" in printed
+    assert [(file.name, file.stat().st_mode & 0o777) for file in (tmp_path / "keys").iterdir()] == [("ivy.pem", 0o600)]
 
 
 async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path: Path) -> None:
