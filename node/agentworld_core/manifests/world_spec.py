@@ -747,7 +747,8 @@ class WorldSpec:
     governance: GovernanceSpec = GovernanceSpec()
     #: Names of Secrets for the keys of agents that run in pods. The operator creates each Secret once, unless it
     #: exists, with a random entry `seed`. Mount it, and set AGENTWORLD_KEY_SEED_FILE to that file. The seeds are
-    #: retained and backed up with the world's other keys. Ignored outside Kubernetes.
+    #: retained and backed up with the world's other keys. To rotate a seed, move it to the entry `previous` and set a
+    #: new one. Ignored outside Kubernetes.
     agent_key_secrets: Annotated[tuple[str, ...], unique_strings(object_name, 32), NoServerDefault()] = ()
     #: How and when running pods are replaced to apply a change.
     update_strategy: Annotated[UpdateStrategySpec, NoServerDefault()] = UpdateStrategySpec()

@@ -5520,7 +5520,8 @@ spec:
               agentKeySecrets:
                 description: Names of Secrets for the keys of agents that run in pods. The operator creates each Secret once,
                   unless it exists, with a random entry `seed`. Mount it, and set AGENTWORLD_KEY_SEED_FILE to that file. The
-                  seeds are retained and backed up with the world's other keys. Ignored outside Kubernetes.
+                  seeds are retained and backed up with the world's other keys. To rotate a seed, move it to the entry `previous`
+                  and set a new one. Ignored outside Kubernetes.
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: set
