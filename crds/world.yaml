@@ -5500,7 +5500,8 @@ spec:
                     default: 1
                   rules:
                     description: Protocol version to upgrade a running world to. The upgrade waits until all validators support
-                      the version, and cannot be undone. If omitted, the world keeps its version.
+                      the version, and cannot be undone. If omitted, the world keeps its version. A party of a shared world
+                      checks only its own validators, and signs the upgrade, which needs as many parties as a membership change.
                     type: integer
                     format: int32
                     minimum: 3

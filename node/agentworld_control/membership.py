@@ -665,6 +665,7 @@ class _MembershipReconciler:
             replace_first=result.revocations.replace_first,
             lost=result.lost,
             remote_members=self._remote_members,
+            genesis_rules=self._observation.genesis.parameters.rules if self._observation.genesis else 0,
             now_ms=self._observation.now_ms,
         )
 

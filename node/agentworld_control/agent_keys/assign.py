@@ -97,9 +97,6 @@ class _Reader:
 
 def _waiting_for_upgrade(world: World, version: int) -> Blocked:
     problem = f"World {world.name} has protocol version {version}, in which the key of an agent cannot be changed"
-    if world.spec.join is not None:
-        remedy = "A shared world keeps the version of its genesis, so the parties have to found a new one"
-        return Blocked(reasons.PROTOCOL_TOO_OLD, f"{problem}. {remedy}", stalled=True)
     if (world.spec.governance.rules or 0) >= AGENT_KEYS:
         return Blocked(reasons.WORLD_NOT_READY, f"{problem}. Waiting for its upgrade; see its conditions")
     remedy = f"To upgrade it, set spec.governance.rules of the World to {AGENT_KEYS}"

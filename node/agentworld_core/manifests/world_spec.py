@@ -582,7 +582,8 @@ class GovernanceSpec:
     #: Number of governance keys that must sign a change. Must not exceed the number of keys.
     threshold: Annotated[int, integer(1, 16)] = 1
     #: Protocol version to upgrade a running world to. The upgrade waits until all validators support the version, and
-    #: cannot be undone. If omitted, the world keeps its version.
+    #: cannot be undone. If omitted, the world keeps its version. A party of a shared world checks only its own
+    #: validators, and signs the upgrade, which needs as many parties as a membership change.
     rules: Annotated[int | None, integer(ORDERED_NONCES, MAX_PROTOCOL_VERSION)] = None
 
     def __post_init__(self) -> None:

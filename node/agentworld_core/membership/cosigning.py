@@ -11,8 +11,8 @@ them without asking its administrator:
 3. A change that this party's administrator has already signed, but that a self-service change has overtaken. It is
    rebased onto the directory that is now active, and signed again.
 
-Everything else needs manual approval. Any peer can send documents, so each is validated against the active membership
-directory, and not against one that its sender supplies.
+Everything else needs manual approval: a signature, or a manifest that asks for exactly that change. Any peer can send
+documents, so each is validated against the active membership directory, and not against one that its sender supplies.
 """
 
 from __future__ import annotations
@@ -155,25 +155,22 @@ class Cosigner:
     def propose(self, desired: Directory, copies: Sequence[Draft]) -> Draft:
         """Return a draft of ``desired`` as the next directory, signed by this party.
 
-        If ``copies`` has the same proposal with our signature, we reuse its timestamps so that the collected signatures
-        stay valid. Raises an AgentWorldError if it is not a valid successor of the active directory.
+        If ``copies`` has the same proposal by any party, we reuse its timestamps so that the signatures add up. Raises
+        an AgentWorldError if it is not a valid successor of the active directory.
         """
-        our_proposals = [
-            candidate.document
-            for candidate in copies
-            if isinstance(candidate.document, Directory) and self._is_signed_by_us(candidate)
-        ]
-        retimed = [
-            dataclasses.replace(desired, issued_at_ms=proposal.issued_at_ms, expires_at_ms=proposal.expires_at_ms)
-            for proposal in our_proposals
-        ]
         matching = [
-            candidate
-            for candidate, original in zip(retimed, our_proposals, strict=True)
-            if candidate == unsigned(original) and self.is_acceptable(candidate)
+            copy
+            for copy in (draft.document for draft in copies)
+            if isinstance(copy, Directory)
+            and dataclasses.replace(desired, issued_at_ms=copy.issued_at_ms, expires_at_ms=copy.expires_at_ms)
+            == unsigned(copy)
+            and self.is_acceptable(copy)
         ]
         if matching:
-            document = matching[0]
+            # Parties that have proposed the same change at the same time must all settle on one of their drafts.
+            document = unsigned(
+                max(matching, key=lambda copy: (len(copy.signatures), copy.expires_at_ms, copy.issued_at_ms))
+            )
         else:
             document = dataclasses.replace(desired, expires_at_ms=desired.issued_at_ms + DRAFT_LIFETIME_MS)
         check_proposal(self.current, document)
@@ -368,8 +365,12 @@ def _rebase(document: Directory, old_base: Directory, new_base: Directory) -> Di
         members = [rebase_member(member) for member in document.members]
         governance_key_ids = [governance_of(member) for member in members]
         keys = {key.key_id: key for key in (*document.governance, *base.governance) if key.key_id in governance_key_ids}
-        threshold = document.governance_threshold
-        changes = DirectoryChanges(members=members, governance=keys.values(), governance_threshold=threshold)
+        changes = DirectoryChanges(
+            members=members,
+            governance=keys.values(),
+            governance_threshold=document.governance_threshold,
+            rules=document.rules,
+        )
         return _build_successor(document, base, changes)
 
     changes_voting = voting_config(document) != voting_config(old_base)

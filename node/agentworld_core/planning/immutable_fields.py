@@ -16,7 +16,7 @@ from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 
-_JOINTLY_DECIDED_FIELDS = ("spec.consensus.faultModel", "spec.governance.threshold", "spec.governance.rules")
+_JOINTLY_DECIDED_FIELDS = ("spec.consensus.faultModel", "spec.governance.threshold")
 """The fields that the parties of a shared world decide jointly. They have no effect in the manifest of one party."""
 
 

@@ -88,6 +88,8 @@ class MembershipInputs:
 
     Such a member has an entry in ``reports`` only while the local nodes see that it is in sync.
     """
+    genesis_rules: int = 0
+    """The protocol version of the genesis. A directory has one only after an upgrade."""
     now_ms: int
 
 
@@ -160,7 +162,7 @@ def _select_change_as_owner(
     has priority. Without one, changes to these settings are published, or else revocations that no directory lists yet.
     """
     fault_model_blocker = _fault_model_blocker(inputs)
-    upgrade_blocker = _protocol_upgrade_blocker(inputs)
+    upgrade_blocker = _protocol_upgrade_blocker(inputs, inputs.current.members)
     if publish is not None:
         keys, threshold = _next_governance(inputs, publish.governance)
         publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
@@ -180,9 +182,8 @@ def _select_change_as_party(
 ) -> tuple[DirectoryChanges | None, Step]:
     """Return the directory change that this party proposes, and the membership step to show in the status.
 
-    This applies to a shared world. A party proposes only changes that concern itself, and none before it has been
-    admitted. A key ``rotation`` goes first, then revocations that no directory lists yet, then the change of
-    ``members``.
+    This applies to a shared world. A party proposes nothing before it has been admitted. A key ``rotation`` goes first,
+    then revocations that no directory lists yet, then the change of its ``members``, then a protocol upgrade.
     """
     current, party = inputs.current, inputs.topology.party
     if not _is_admitted(inputs):
@@ -203,7 +204,24 @@ def _select_change_as_party(
         ]
         rotation = dataclasses.replace(rotation, members=relabeled)
     revocations = _unlisted_revocations(inputs) if inputs.pending is None else None
-    return rotation or revocations or _first_change([members]), members
+    upgrade = _upgrade_as_party(inputs)
+    if isinstance(members, Done) and isinstance(upgrade, RefusedChange):
+        members = upgrade
+    return rotation or revocations or _first_change([members, upgrade]), members
+
+
+def _upgrade_as_party(inputs: MembershipInputs) -> Step:
+    """Return this party's next step toward the protocol version in its World.
+
+    Every party that asks for the same version plans the same change, so their signatures add up. A party cannot see
+    which versions the others support, so it checks only its own validators.
+    """
+    wanted = inputs.topology.world.spec.governance.rules or 0
+    if wanted <= max(inputs.current.rules, inputs.genesis_rules) or inputs.pending is not None:
+        return Done()
+    own = [member for member in inputs.current.members if member.member_id not in inputs.remote_members]
+    upgrade = DirectoryChanges(rules=wanted, reason=f"upgrade to protocol version {wanted}")
+    return _protocol_upgrade_blocker(inputs, own) or upgrade
 
 
 def _is_admitted(inputs: MembershipInputs) -> bool:
@@ -382,13 +400,13 @@ def _fault_model_blocker(inputs: MembershipInputs) -> RefusedChange | None:
     return None if problem is None else RefusedChange("OthersAway", problem, ("the fault model",), "may not change")
 
 
-def _protocol_upgrade_blocker(inputs: MembershipInputs) -> RefusedChange | None:
+def _protocol_upgrade_blocker(inputs: MembershipInputs, members: Iterable[Member]) -> RefusedChange | None:
     """Return a refusal if the requested protocol upgrade would leave members behind, and None otherwise.
 
-    Every member must have reported that it supports the new version.
+    Each of the ``members`` must have reported that it supports the new version.
     """
     wanted = inputs.topology.world.spec.governance.rules or 0
-    member_ids = [member.member_id for member in inputs.current.members]
+    member_ids = [member.member_id for member in members]
     unsupported = [name for name in member_ids if name not in inputs.reports or inputs.reports[name].rules < wanted]
     if wanted <= inputs.current.rules or not unsupported:
         return None

@@ -45,14 +45,14 @@ def signed(draft: Draft, *parties: str) -> Draft:
     return functools.reduce(Draft.signed, (GOVERNANCE[party] for party in parties), draft)
 
 
-def unsigned_genesis(*cards: Card) -> Draft:
-    world = parse_manifest(manifest("World", "commons", {}))
+def unsigned_genesis(*cards: Card, **spec: Any) -> Draft:
+    world = parse_manifest(manifest("World", "commons", spec))
     return Draft(document=build_shared_genesis(world, cards, threshold=None, created_at_ms=START_MS, modules=()))
 
 
-def founded(*cards: Card) -> Genesis:
+def founded(*cards: Card, **spec: Any) -> Genesis:
     """Return the complete genesis for these cards, signed by the simulated parties among them."""
-    draft, others = unsigned_genesis(*cards), [item.party for item in cards if item.party in GOVERNANCE]
+    draft, others = unsigned_genesis(*cards, **spec), [item.party for item in cards if item.party in GOVERNANCE]
     for party in (*others, *others):
         draft = signed(draft, party) if draft.lacks() else draft
     assert not draft.lacks()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 import json
 from typing import Any
 
@@ -17,7 +18,7 @@ from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
 from agentworld_operator.reconcile.world import needs_reconcile
-from tests.unit.operator import buckets
+from tests.unit.operator import buckets, fake_nodes
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import (
     ADDRESS,
@@ -309,6 +310,76 @@ async def test_membership_change_waits_for_a_manual_signature_and_shows_the_comm
     assert "eve-0" in left
     assert left == text_snapshot
     assert ("eve.example:4100" in addresses(harness), waiting(harness)) == (False, {})
+
+
+UPGRADE = DirectoryChanges(rules=5, reason="upgrade to protocol version 5")
+
+
+async def party_of_version(version: int) -> Harness:
+    harness = await with_card()
+    await pin(harness, founded(own_card(harness), *map(card, OTHERS), genesis={"rules": version}))
+    return harness
+
+
+@pytest.mark.slow
+async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
+    harness = await party_of_version(4)
+    harness.apply("World", "aurora", governance={"rules": 5})
+    await harness.settle()
+    assert "(upgrade to protocol version 5) is waiting for signatures" in world_message(harness, "Progressing")
+    assert "spec.governance.rules" not in str(harness.world["conditions"]), "the field has an effect"
+    for party, version in (("ada", 0), ("bob", 5)):
+        harness.nodes.cosign(party)
+        await harness.settle()
+        assert harness.nodes.chain[-1].rules == version
+    assert waiting(harness) == {}
+
+
+@pytest.mark.slow
+async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_it() -> None:
+    harness = await party_of_version(4)
+    harness.nodes.propose(UPGRADE, "ada", "bob")
+    harness.nodes.propose(dataclasses.replace(UPGRADE, governance_threshold=2), "ada", "bob")
+    await harness.settle()
+    harness.nodes.propose(UPGRADE, "eve")
+    await harness.settle()
+    assert (len(harness.nodes.chain), len(waiting(harness))) == (1, 3)
+    harness.apply("World", "aurora", governance={"rules": 5})
+    await harness.settle()
+    assert [(item.rules, item.governance_threshold) for item in harness.nodes.chain] == [(0, 3), (5, 3)]
+
+
+@pytest.mark.slow
+async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> None:
+    harness = await party_of_version(4)
+    harness.nodes.propose(UPGRADE, "ada")
+    await harness.settle()
+    (draft,) = waiting(harness).values()
+    pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
+    hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
+    await harness.settle()
+    harness.nodes.propose(DirectoryChanges(), "ada", "bob", "eve")
+    await harness.settle()
+    assert len(harness.nodes.chain) == 2
+    harness.nodes.cosign("ada", "bob")
+    await harness.settle()
+    assert harness.nodes.chain[-1].rules == 5
+
+
+async def test_no_upgrade_is_proposed_to_the_version_of_the_genesis() -> None:
+    harness = await party_of_version(5)
+    harness.apply("World", "aurora", governance={"rules": 5})
+    await harness.settle()
+    assert (harness.nodes.board, waiting(harness)) == ([], {})
+
+
+async def test_party_does_not_sign_an_upgrade_that_its_validator_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fake_nodes, "MAX_PROTOCOL_VERSION", 4)
+    harness = await party_of_version(4)
+    harness.apply("World", "aurora", governance={"rules": 5})
+    await harness.settle()
+    assert "spec.governance.rules: aurora-0 must first support" in world_message(harness, "Progressing")
+    assert harness.nodes.board == []
 
 
 async def test_new_party_votes_once_its_card_is_admitted() -> None:
