@@ -190,8 +190,8 @@ spec:
                 type: string
                 maxLength: 128
               sinceHeight:
-                description: Height of the block in which the change came into effect. Not set if that was long before this
-                  resource existed.
+                description: Height of the block in which the change came into effect. It is 0 for a change that a fork has
+                  inherited.
                 type: integer
                 format: int64
                 minimum: 0

@@ -7,12 +7,11 @@ be cancelled at any point, and the next call continues. A call that has nothing 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_control import conditions as reasons
-from agentworld_control.agent_keys.ledger import AgentView, find_assignment_height, read_agent
+from agentworld_control.agent_keys.ledger import AgentView, read_agent
 from agentworld_control.agent_keys.plan import HELPER_PREFIX, KeyChange, Plan, classify, plan_assignments
 from agentworld_control.agent_keys.requests import Request
 from agentworld_control.proposals.ledger import GovernanceView, read_base, read_governance
@@ -84,14 +83,10 @@ class _Reader:
             self._base = view.base
         numbers = {request.proposal for request in requests if request.proposal}
         followed = {number: await read_record(client, ProposalRecord, number) for number in numbers}
-        states = []
-        for request in requests:
-            agent, proposal = self._agents[request.agent_id], followed.get(request.proposal)
-            state = classify(request, agent, followed=proposal, manifest_version=view.manifest_version)
-            if state.is_done and not request.effective_version:
-                height = await find_assignment_height(client, state.request)
-                state = replace(state, request=replace(state.request, since_height=height))
-            states.append(state)
+        states = [
+            classify(request, self._agents[request.agent_id], followed=followed.get(request.proposal))
+            for request in requests
+        ]
         return states if await read_base(client) == view.base else None
 
 

@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-from agentworld_client.events import Event, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
-from agentworld_client.status import NodeStatus
 from agentworld_control.agent_keys.requests import Request
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.agent_keys import KeyRecord
-from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
-from agentworld_core.world.modules.key_assignments import BY_GOVERNANCE
 from agentworld_core.world.state import AgentRecord, LeftRecord
-
-MAX_SEARCHED_BLOCKS = 100_000
-"""The number of recent blocks whose event index is searched for an assignment."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,16 +34,3 @@ async def read_agent(client: GatewayClient, agent_id: str) -> AgentView:
         has_registered = left.has_registered
     key = await read_record(client, KeyRecord, agent_id)
     return AgentView(key=key, is_banned=left is not None and left.is_banned, has_registered=has_registered)
-
-
-async def find_assignment_height(client: GatewayClient, request: Request) -> int | None:
-    """Return the height of the latest decision of governance about an agent, or None if it is not in a recent block."""
-    status = NodeStatus.from_json(await client.status())
-    start = max(1, request.proposal_height, status.first_height, status.head.height - MAX_SEARCHED_BLOCKS)
-    wanted = EventFilter((AGENT_KEY_CHANGED,), request.agent_id)
-    height = None
-    async for block in client.events(min(start, status.head.height), to=status.head.height, wanted=wanted):
-        changes = [event.data for event in map(Event.from_json, block["events"]) if event.name == AGENT_KEY_CHANGED]
-        if any((change["agent_id"], change["by"]) == (request.agent_id, BY_GOVERNANCE) for change in changes):
-            height = int(block["height"])
-    return height

@@ -71,27 +71,26 @@ class Plan:
     attempt: str = ""
 
 
-def classify(
-    request: Request, agent: AgentView, *, followed: ProposalRecord | None, manifest_version: int
-) -> KeyChange:
+def classify(request: Request, agent: AgentView, *, followed: ProposalRecord | None) -> KeyChange:
     """Return the state of a request without regard to open proposals. ``followed`` has the number of its proposal."""
     if followed is not None and followed.tick != request.proposal_height:
         followed = None
     state = KeyChange(reason=reasons.DEPLOYING, request=request, agent=agent)
     was_applied = followed is not None and followed.state == APPLIED
+    decided_height = 0 if agent.key is None else agent.key.height
     if agent.fulfills(request):
-        request = replace(request, effective_version=request.effective_version or manifest_version)
+        request = replace(request, since_height=decided_height)
         if not was_applied:
             request = replace(request, proposal=0, proposal_height=0)
         reason = reasons.AGENT_BANNED if request.public_key is None else reasons.KEY_ASSIGNED
         return replace(state, reason=reason, request=request)
-    # After a restore to a height before the change, the manifest is older, or the key has never changed.
-    is_overridden = agent.key is not None and 0 < request.effective_version < manifest_version
+    # After a restore to a height before the change, the latest decision is an earlier one.
+    is_overridden = request.since_height is not None and request.since_height < decided_height
     if is_overridden or was_applied:
         return replace(state, reason=reasons.DRIFTED)
     if followed is not None and is_vetoed(followed):
         return replace(state, reason=reasons.PROPOSAL_REJECTED, detail=followed.reason)
-    return replace(state, request=replace(request, effective_version=0, since_height=None))
+    return replace(state, request=replace(request, since_height=None))
 
 
 def plan_assignments(

@@ -16,7 +16,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import AgentKey
 
-_CHECKPOINT = re.compile(r"([0-9a-f]+)\.([0-9]+)\.([0-9]+)")
+_CHECKPOINT = re.compile(r"([0-9a-f]+)\.([0-9]+)")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,13 +28,12 @@ class Request:
     revision: str  #: identifies the change, and the value of the annotation that requests it again
     proposal: int = 0
     proposal_height: int = 0  #: distinguishes the proposal from another one with the same number after a restore
-    effective_version: int = 0  #: the version of the world's manifest when the change was first seen in effect
-    since_height: int | None = None
+    since_height: int | None = None  #: None until the change has been seen in effect
 
     @property
     def checkpoint(self) -> str:
         """The facts that have no status field of their own."""
-        return f"{self.revision}.{self.proposal_height}.{self.effective_version}"
+        return f"{self.revision}.{self.proposal_height}"
 
 
 def build_request(resource: AgentKey, status: Mapping[str, Any]) -> Request:
@@ -54,7 +53,6 @@ def build_request(resource: AgentKey, status: Mapping[str, Any]) -> Request:
         revision=stored[1],
         proposal=status.get("proposal", 0),
         proposal_height=int(stored[2]),
-        effective_version=int(stored[3]),
         since_height=status.get("sinceHeight"),
     )
 

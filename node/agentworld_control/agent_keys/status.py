@@ -50,7 +50,7 @@ def key_fields(outcome: KeyChange | Blocked, request: Request, previous: Mapping
 
 def is_stopped(outcome: KeyChange | Blocked, request: Request) -> bool:
     """Return whether the World is paused or hibernated, and the change was made before. A pending ban is never idle."""
-    return outcome.reason in SUSPENDED_REASONS and request.effective_version > 0
+    return outcome.reason in SUSPENDED_REASONS and request.since_height is not None
 
 
 def ready_condition(outcome: KeyChange | Blocked) -> Condition:
@@ -77,7 +77,7 @@ def _describe(change: KeyChange) -> str:
         return _STALLED_MESSAGES[change.reason].format(
             decision=f"{assigned} {request.agent_id}", proposal=request.proposal, detail=change.detail, reapply=_REAPPLY
         )
-    height = "" if request.since_height is None else f" at height {request.since_height}"
+    height = f" at height {request.since_height}" if request.since_height else ""
     if change.reason == reasons.AGENT_BANNED:
         return f"{request.agent_id} was banned{height}"
     if change.reason == reasons.KEY_ASSIGNED:

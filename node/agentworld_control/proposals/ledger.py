@@ -30,7 +30,6 @@ class GovernanceView:
     world_id: str
     governance: Governance
     base: str  #: the hash of the world's manifest
-    manifest_version: int  #: increases with every applied proposal
     proposals: list[Proposal]  #: oldest first
     open_count: int
 
@@ -42,15 +41,14 @@ async def read_base(client: GatewayClient) -> str:
 
 async def read_governance(client: GatewayClient) -> GovernanceView:
     """Read the active governance keys and the open proposals."""
-    manifest = await read_record(client, ManifestRecord) or ManifestRecord()
+    base = await read_base(client)
     # The latest directory may not be active yet, and the world would refuse its new keys.
     directory = await client.directory((await client.status())["directory"]["epoch"])
     count = await read_record(client, ProposalCount) or ProposalCount()
     return GovernanceView(
         world_id=directory.world_id,
         governance=governance_of(directory),
-        base=manifest.hash,
-        manifest_version=manifest.version,
+        base=base,
         proposals=await _read_open_proposals(client, count),
         open_count=count.open,
     )

@@ -21,6 +21,7 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.messages import GENESIS_LIMIT, Genesis, split_modules
 from agentworld_core.signing import key_id_of
+from agentworld_core.world.agent_keys import KeyRecord
 from agentworld_core.world.modules.state_records import CapabilityRecord, EffectDue, EffectRecord
 from agentworld_core.world.state import AgentRecord, LeftRecord, StateDraft, WorldRecord, read_meta, remove_agent
 from agentworld_core.world.tree import Tree, tree_from_sorted
@@ -108,13 +109,14 @@ def embedded_state(genesis: Genesis) -> FirstState | None:
 def import_fork_state(state: FirstState) -> Tree:
     """Verify a parent world's exported state, and return the part of it that a fork inherits.
 
-    The parent's membership records and governance agents are removed, and its capabilities and pending effects are
-    adjusted to the new chain. Raises an AgentWorldError if the state is malformed, or does not match its stated root,
-    world and height.
+    The parent's membership records and governance agents are removed, and its capabilities, pending effects and key
+    assignments are adjusted to the new chain. Raises an AgentWorldError if the state is malformed, or does not match
+    its stated root, world and height.
     """
     tree = _without_governance_agents(_decompress(state), state)
     deleted_directories = dict.fromkeys([key for key, _ in tree.items(b"directory/")])
-    return tree.update({**deleted_directories, **_rebase_capabilities(tree), **_expire_effects(tree)})
+    assignments = {key: replace(KeyRecord.decode(data), height=0).encode() for key, data in tree.items(b"key/")}
+    return tree.update({**deleted_directories, **assignments, **_rebase_capabilities(tree), **_expire_effects(tree)})
 
 
 def _decompress(state: FirstState) -> Tree:

@@ -525,7 +525,7 @@ class AgentKeyStatus:
     conditions: Conditions = ()  #: Current conditions of the AgentKey: Ready, Reconciling and Stalled.
     #: Progress of the change, with which the operator recognizes drift or a rejection. The format is internal.
     checkpoint: Annotated[str, text(128)] = ""
-    #: Height of the block in which the change came into effect. Not set if that was long before this resource existed.
+    #: Height of the block in which the change came into effect. It is 0 for a change that a fork has inherited.
     since_height: Number = None
     #: Whether an agent has ever registered with this id. If it is false unexpectedly, check spec.agentId for a typo.
     registered: bool | None = None

@@ -51,11 +51,12 @@ _PROOF_DOMAIN = b"agentworld/v1/rekey\0"
 
 @dataclass(frozen=True, slots=True)
 class KeyRecord(Record):
-    """The key that governance last assigned to an agent (empty if none, or if banned), and its own changes since."""
+    """The key that governance last gave an agent (empty if none, or if banned), when, and its own changes since."""
 
     KEY = "key/{}"
     assigned: bytes = b""
     changes: int = 0
+    height: int = 0
 
 
 def read_registration(tree: Tree, agent_id: str) -> AgentRecord | LeftRecord | None:
@@ -112,7 +113,7 @@ def execute_rekey(
     return [(AGENT_KEY_CHANGED, {"by": BY_AGENT, "new": new_key, "old": action.public_key, "agent_id": agent_id})]
 
 
-def apply_key_change(draft: StateDraft, _event: WorldEvent, payload: Payload) -> None:
+def apply_key_change(draft: StateDraft, event: WorldEvent, payload: Payload) -> None:
     """Apply the event ``agent.key_changed``. Raises StateMismatch or MalformedEncoding if it does not fit the state."""
     agent_id, author = get_field(payload, "agent_id", str), get_field(payload, "by", str)
     if author not in (BY_AGENT, BY_GOVERNANCE):
@@ -129,7 +130,7 @@ def apply_key_change(draft: StateDraft, _event: WorldEvent, payload: Payload) ->
         record = draft.record(KeyRecord, agent_id) or KeyRecord()
         draft.put(replace(record, changes=record.changes + 1), agent_id)
         return
-    draft.put(KeyRecord(new_key), agent_id)
+    draft.put(KeyRecord(new_key, height=event.tick), agent_id)
     if not is_ban:
         draft.remove(SweepRecord, agent_id)
     elif isinstance(registration, LeftRecord) and registration.has_registered:

@@ -84,7 +84,7 @@ async def test_a_key_is_assigned_then_banned_and_assigned_again(world: World) ->
         assert (status["sinceHeight"], status["proposal"], status["registered"]) == (height, proposal, True)
         assert party.message().endswith(f"at height {height}")
         assert party.true_conditions() == ["Ready"]
-        assert await read_record(world.client, KeyRecord, "ada") == KeyRecord(key or b"")
+        assert await read_record(world.client, KeyRecord, "ada") == KeyRecord(key or b"", height=height)
     party.wanted = {}
     await party.reaches()
     assert await world.proposals() == ["applied"] * 3
@@ -134,6 +134,8 @@ async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, tmp_pat
             await each.enact(earlier)
         party = Party(world, ada=BAN)
         await party.reaches(ada="AgentBanned")
+        for name in ("bob", "cy"):  # proposals that are applied before the control plane returns
+            await restored.enact({"agent_keys": {name: None}})
         party.world = restored
         await party.reaches(ada="AgentBanned")
     finally:

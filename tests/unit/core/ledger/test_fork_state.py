@@ -27,7 +27,7 @@ from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature
-from agentworld_core.world.agent_keys import is_banned
+from agentworld_core.world.agent_keys import KeyRecord, is_banned
 from agentworld_core.world.modules import capacity
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_limit
 from agentworld_core.world.modules.fuel import fuel_limit_of
@@ -349,5 +349,7 @@ def test_a_fork_keeps_a_ban_even_if_it_replaces_all_keys_and_deletes_the_remaini
     first = with_agent_keys(export_fork_state(parent.state), dict.fromkeys(agent_keys_of(parent.state.tree), bytes(32)))
     fork = Chain(fork_genesis(first))
     assert (is_banned(fork.state.tree, "eve"), fork.state.tree.get(b"object/a") is None) == (True, False)
+    heights = [KeyRecord.read(each.state.tree, "eve").height for each in (parent, fork)]
+    assert heights == [parent.state.next_height - 1, 0], "the heights of a fork start again"
     execution = execute(fork.state, make_batch(fork.state), header(fork.state))
     assert execution.tree.get(b"object/a") is None

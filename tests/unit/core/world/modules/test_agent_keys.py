@@ -18,7 +18,7 @@ from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_size
 from agentworld_core.world.modules.governance import Governance
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_records import read_manifest
-from agentworld_core.world.state import AGENT_KEYS, MAX_NONCE, AgentCount, AgentRecord
+from agentworld_core.world.state import AGENT_KEYS, MAX_NONCE, AgentCount, AgentRecord, read_meta
 from tests.unit.core.world.agents import WORLD, action, signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, payload_of
 
@@ -140,8 +140,9 @@ def test_own_changes_are_limited_until_governance_assigns_a_key(monkeypatch):
     world = world_with("k0")
     assert world.codes(*[rekey(world, "k0", f"k{n + 1}", old=f"k{n}") for n in range(3)]) == ["ok", "ok", "too_large"]
     world.decide({"agent_keys": {"k0": key("k2")}})
+    height = read_meta(world.tree).tick
     assert world.codes(rekey(world, "k0", "k3", old="k2")) == ["ok"]
-    assert KeyRecord.read(world.tree, "k0") == KeyRecord(assigned=key("k2"), changes=1)
+    assert KeyRecord.read(world.tree, "k0") == KeyRecord(assigned=key("k2"), changes=1, height=height)
 
 
 def test_rules_neither_see_a_key_change_nor_override_an_action_with_one():
