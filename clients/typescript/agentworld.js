@@ -1517,9 +1517,10 @@ async function resumeKeyChange(agent) {
   if ((await keyStores.get(agent).list()).length > 1) await findStoredKey(agent);
 }
 
-/** Return the error for an id that belongs to another key. It shows a public key that can be assigned. */
-function createWrongKeyError(id, publicKey) {
-  const assignment = `assign the public key ${hex(publicKey)} to it with an AgentKey resource`;
+/** Return the error for an id that belongs to another key. It offers only a new key, which no thief has. */
+function createWrongKeyError(id, newPublicKey) {
+  const key = newPublicKey ? `the public key ${hex(newPublicKey)}` : "the new public key that rekey() reports";
+  const assignment = `assign ${key} to it with an AgentKey resource`;
   const remedy = `use the agent's current key, or ask the world's administrator to ${assignment}`;
   return new ActionNotTaken(`${id} is registered with a different key; ${remedy}`, "unauthorized");
 }
@@ -1846,7 +1847,7 @@ export class Agent {
    */
   async register(position) {
     const record = await readSigned(this, "agent", {}).catch((error) => {
-      if (error.reason === "wrong_key") throw createWrongKeyError(this.id, this.publicKey);
+      if (error.reason === "wrong_key") throw createWrongKeyError(this.id);
       return nullIfNotFound(error); // a gateway of an earlier release lacks the route
     });
     if (record?.status === "active") return;

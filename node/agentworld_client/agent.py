@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any, overload
 
 from agentworld_client._moved import keep_old_names
+from agentworld_client.agent_keys import SEED_VARIABLE
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
-from agentworld_client.exactly_once import find_unknown_outcome, latest_version
+from agentworld_client.exactly_once import find_unknown_outcome
 from agentworld_client.gateway import GatewayClient, find_key
 from agentworld_client.key_change import finish_change, replace_key
 from agentworld_client.key_lookup import (
@@ -24,7 +25,6 @@ from agentworld_client.key_lookup import (
     has_other_keys,
     is_wrong_key,
     wrong_key_error,
-    wrong_key_remedy,
 )
 from agentworld_client.key_rings import open_key_ring
 from agentworld_client.player import (
@@ -35,7 +35,7 @@ from agentworld_client.player import (
     open_agent,
     visible_blocks,
 )
-from agentworld_client.player_requests import WRONG_KEY
+from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
@@ -103,7 +103,8 @@ class ConnectedAgent:
                 else:
                     raise
         if is_taken:
-            raise wrong_key_error(self.id, self.agent.signer)
+            hint = f"To keep agent keys when a container restarts, set {SEED_VARIABLE} to a file in a mounted Secret"
+            raise wrong_key_error(self.id, f"{WRONG_KEY_REMEDY}. {hint}")
 
     async def _plan_registration(self, x: int, y: int) -> tuple[bool, tuple[int, int] | None]:
         """Return whether another key owns the id, and the position at which to register if that is needed."""
@@ -148,8 +149,8 @@ class ConnectedAgent:
         If you have passed a signer to ``connect``, store ``key`` durably before this call. After an interruption,
         connect with the old key and repeat the call, which succeeds even if the change has already been made.
 
-        Raises Unsupported below protocol version 5, InvalidField if the new key cannot be stored, Unauthorized if the
-        agent has lost its id to another key, and the same errors as ``act``.
+        Raises Unsupported below protocol version 5, InvalidField if the new key cannot be stored, and the same errors
+        as ``act``. If another key owns the id, raises Unauthorized with the new public key, for the administrator.
         """
         async with self._rekey_lock:
             await replace_key(self.client, self.agent, key=key, commit=self.submit)
@@ -418,8 +419,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         # "waiting" means that another action with this nonce is in the mempool. Either of them may still be committed.
         if refused is not None and not refused.get("retryable") and "waiting" not in refused:
             if is_wrong_key(refused):
-                remedy = wrong_key_remedy(latest_version(action).public_key)
-                refused = {**refused, "remedy": remedy, "reason": WRONG_KEY}
+                refused = {**refused, "remedy": WRONG_KEY_REMEDY, "reason": WRONG_KEY}
             raise refusal_error(refused)
         if now() > deadline:
             raise OutcomeUnknown(

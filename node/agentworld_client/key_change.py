@@ -43,7 +43,8 @@ async def replace_key(client: GatewayClient, agent: Agent, *, key: Ed25519Signer
     elif agent.signer.key_id != new_key.key_id:
         await _submit_change(client, agent, new_key, commit=commit)
     if agent.signer.key_id != new_key.key_id:
-        raise wrong_key_error(agent.actor_id, new_key)
+        assignment = f"assign your new public key {new_key.public_key.hex()} to it with an AgentKey resource"
+        raise wrong_key_error(agent.actor_id, f"ask the world's administrator to {assignment}")
 
 
 async def _submit_change(client: GatewayClient, agent: Agent, new_key: Ed25519Signer, *, commit: Commit) -> None:

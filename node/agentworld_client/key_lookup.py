@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from itertools import chain
 from typing import Any
 
-from agentworld_client.agent_keys import SEED_VARIABLE
 from agentworld_client.key_rings import KeyRing, MemoryKeys
 from agentworld_client.player_requests import WRONG_KEY, SigningAgent
 from agentworld_core.dataclass import dataclass
@@ -73,19 +72,7 @@ def is_wrong_key(refusal: Mapping[str, Any]) -> bool:
     return refusal.get("code") == Unauthorized.code and str(refusal.get("message")).startswith(texts)
 
 
-def wrong_key_remedy(public_key: bytes) -> str:
-    """Return the advice for a client with this key, whose agent id belongs to another key."""
-    return (
-        "use the agent's current key or a different ID, or ask the world's administrator to assign your public key"
-        f" {public_key.hex()} to the agent with an AgentKey resource"
-    )
-
-
-def wrong_key_error(agent_id: str, key: Ed25519Signer) -> Unauthorized:
-    """Build the error for a client with this key, whose agent id belongs to another key."""
-    remedy = (
-        f"{wrong_key_remedy(key.public_key)}. To keep agent keys when a container restarts, set {SEED_VARIABLE} to a"
-        " file in a mounted Secret"
-    )
+def wrong_key_error(agent_id: str, remedy: str) -> Unauthorized:
+    """Build the error for an agent id that belongs to another key."""
     message = "is registered with a different key"
     return Unauthorized(message, field="agent", value=agent_id, remedy=remedy, reason=WRONG_KEY)

@@ -29,6 +29,12 @@ SIGNATURE_HEADERS = (AGENT_HEADER, KEY_HEADER, TIME_HEADER, SIGNATURE_HEADER)
 MAX_SIGNATURE_AGE_MS = 300_000
 SIGNATURE_EXPIRED = "signature_expired"
 """The reason of the error for a request whose time is too far from the gateway's."""
+WRONG_KEY_REMEDY = (
+    "use the agent's current key, or another ID if you may choose one. If that key is lost or stolen, `agentworld keys"
+    " rotate` or a client's `rekey` prints a new public key, which the world's administrator can assign with an"
+    " AgentKey resource"
+)
+"""The advice for a refused key. It never offers that key for assignment, because a thief may have it too."""
 MAX_POLL_SECONDS = 30
 DEFAULT_ROWS, MAX_ROWS = 100, 1000
 MAX_PAGE_BLOCKS = 256
@@ -128,10 +134,7 @@ def _registration_status(tree: Tree, requester: Requester) -> str:
             "is registered with a different key",
             field="agent",
             value=requester.agent_id,
-            remedy=(
-                "use the agent's current key, or ask the world's administrator to assign your public key "
-                f"{requester.public_key.hex()} to it with an AgentKey resource"
-            ),
+            remedy=WRONG_KEY_REMEDY,
             reason=WRONG_KEY,
         )
     if not isinstance(record, LeftRecord):

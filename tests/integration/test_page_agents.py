@@ -140,7 +140,13 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
             await worker.rekey()
             await seen.shows("#notice[data-topics=me]", "worker-3", "key")
             await seen.click("#add-agent")
+            (replaced,) = kept.parent.glob("worker-3.previous-*.pem")
+            await seen.give("#details input[type=file]", replaced)
             await join(seen, "worker-3")
+            await seen.shows("#join-form .bad", "worker-3")
+            assert "AgentKey" not in await seen.run("details.innerText"), "a thief may have the key in the file"
+            await seen.run("details.querySelector('input[type=file]').value = ''")
+            await seen.click("#join-form button")
             await seen.shows("#join-form .bad", "AgentKey")
             public_key = await seen.run("details.innerText.match(/[0-9a-f]{64}/)[0]")
             assignment = resource("AgentKey", "worker-3", world="aurora", agentId="worker-3", publicKey=public_key)

@@ -130,5 +130,7 @@ print(await failure(ivy.register()));
         public_key = await device.run("document.querySelector('#other-key code').innerText")
         await local.apply(*manifests(assignment("ivy", publicKey=public_key)))
         await act(device, "agent.move")
-        assert "AgentKey" in (await run(program))[1]
+        advice = (await run(program))[1]
+        assert "AgentKey" in advice
+        assert keys.load(tmp_path / "ivy.pem").public_key.hex() not in advice, "the replaced key may have been stolen"
         assert [text for text in device.problems if not text.startswith("Failed to load resource")] == []

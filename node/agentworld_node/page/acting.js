@@ -184,6 +184,7 @@ export class Player {
     ];
     await this.refresh();
     const adopted = this.people.filter((person) => agents.some(({ key }) => key === person.key));
+    for (const person of adopted) person.wasActive = true;
     this.isStored = (await Promise.all(adopted.map((person) => this.store(person)))).every(Boolean);
     if (adopted.length) {
       this.switchTo(adopted[0]);
@@ -216,7 +217,7 @@ export class Player {
     await agent.act("agent.register", { position }).catch(async (error) => {
       // The kernel says "another key", and the gateway's admission check says "a different key".
       if (error.code === "unauthorized" && /(another|a different) key|been replaced/.test(error.message))
-        throw new Error(await this.#explainTakenName({ id, key, publicKey }));
+        throw new Error(await this.#explainTakenName({ id, key, publicKey }, importedKeys.length > 0));
       if (error.code !== "already_exists") throw error;
     });
     this.pendingKey = null;
@@ -230,9 +231,10 @@ export class Player {
   }
 
   /** Return the message for a name that belongs to another key. Keep our key, in case it is assigned to that name. */
-  async #explainTakenName(agent) {
+  async #explainTakenName(agent, isImported) {
     const message = `The name ${agent.id} is already taken. Choose another name, or import its key below.`;
-    if (!this.canChangeKeys || !(await this.store({ ...agent, used: Date.now() }))) return message;
+    // A key from a file may be the one that a thief has copied and then replaced.
+    if (isImported || !this.canChangeKeys || !(await this.store({ ...agent, used: Date.now() }))) return message;
     await this.#readStore();
     const assignment = `can assign the public key ${hex(agent.publicKey)} with an AgentKey resource`;
     return `${message} If you have lost that key, the world's administrator ${assignment}.`;

@@ -297,7 +297,7 @@ export class Agent {
    */
   async register(position) {
     const record = await readSigned(this, "agent", {}).catch((error) => {
-      if (error.reason === "wrong_key") throw createWrongKeyError(this.id, this.publicKey);
+      if (error.reason === "wrong_key") throw createWrongKeyError(this.id);
       return nullIfNotFound(error); // a gateway of an earlier release lacks the route
     });
     if (record?.status === "active") return;

@@ -57,9 +57,10 @@ export async function resumeKeyChange(agent) {
   if ((await keyStores.get(agent).list()).length > 1) await findStoredKey(agent);
 }
 
-/** Return the error for an id that belongs to another key. It shows a public key that can be assigned. */
-export function createWrongKeyError(id, publicKey) {
-  const assignment = `assign the public key ${hex(publicKey)} to it with an AgentKey resource`;
+/** Return the error for an id that belongs to another key. It offers only a new key, which no thief has. */
+export function createWrongKeyError(id, newPublicKey) {
+  const key = newPublicKey ? `the public key ${hex(newPublicKey)}` : "the new public key that rekey() reports";
+  const assignment = `assign ${key} to it with an AgentKey resource`;
   const remedy = `use the agent's current key, or ask the world's administrator to ${assignment}`;
   return new ActionNotTaken(`${id} is registered with a different key; ${remedy}`, "unauthorized");
 }

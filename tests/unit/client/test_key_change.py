@@ -15,7 +15,7 @@ from agentworld_client.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.keys import generate, load, save
 from agentworld_client.submit import submit_all
-from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsupported
+from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Unauthorized, Unsupported
 from tests.unit.client.governing import assign_key
 from tests.unit.node.material import PARAMETERS, Material
 from tests.unit.node.running import memory_world
@@ -143,7 +143,7 @@ async def test_a_running_agent_works_again_once_it_has_the_assigned_key(node, ke
     async with connect(node.url, agent="ada", key=key_file) as ada:
         await ada.register()
         await assign_key(ada.client, "ada", assigned.public_key)
-        advice = f"assign your public key {ada.agent.signer.public_key.hex()} .* AgentKey"
+        advice = "agentworld keys rotate.* AgentKey"
         with pytest.raises(ActionNotTaken, match=advice):
             await ada.act("agent.move", to=[1, 0])
         with pytest.raises(GatewayError, match=advice):
@@ -159,6 +159,10 @@ async def test_the_victim_of_a_theft_is_shown_a_new_key_that_works_once_assigned
         await thief.register()
         await thief.rekey(generate())
     async with connect(node.url, agent="ada", key=key_file) as ada:
+        for attempt in (ada.register, ada.view, ada.leave):
+            with pytest.raises(AgentWorldError, match="agentworld keys rotate") as refusal:
+                await attempt()
+            assert stolen.public_key.hex() not in str(refusal.value)
         with pytest.raises(Unauthorized) as caught:
             await ada.rekey()
         shown = bytes.fromhex(re.search("[0-9a-f]{64}", str(caught.value))[0])

@@ -17,9 +17,10 @@ from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreac
 from agentworld_client.exactly_once import find_unknown_outcome, latest_version
 from agentworld_client.gateway import GatewayClient, find_key
 from agentworld_client.key_change import finish_change
-from agentworld_client.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of, wrong_key_remedy
+from agentworld_client.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of
 from agentworld_client.key_rings import open_key_ring
 from agentworld_client.player import PlayerClient, identify_world, open_agent
+from agentworld_client.player_requests import WRONG_KEY_REMEDY
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.util.input_files import decode_argument, read_file, source_name
@@ -152,9 +153,9 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         message = "interrupted, but the actions may still be committed"
         print_error(TimedOut(message, remedy=_retry_advice(actions)), output)
         raise
-    for action, receipt in zip(actions, receipts, strict=True):
+    for receipt in receipts:
         if is_wrong_key(receipt.get("error", {})):
-            receipt["error"]["remedy"] = wrong_key_remedy(latest_version(action).public_key)
+            receipt["error"]["remedy"] = WRONG_KEY_REMEDY
     if output is Output.json:
         for receipt in receipts:
             print_json(receipt)
