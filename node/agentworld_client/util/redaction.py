@@ -11,7 +11,7 @@ import re
 
 def without_token(url: str) -> str:
     """Remove the token from a link to the web UI, or from a list of links."""
-    return re.sub("([#&]token=).*", r"\1…", url)
+    return re.sub("((?:[#&]|%23)token(?:=|%3[Dd])).*", r"\1…", url)
 
 
 def without_credentials(url: str) -> str:

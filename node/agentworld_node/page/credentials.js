@@ -7,8 +7,9 @@ const NULL_BODY_STATUSES = [204, 205, 304];
 const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
 const MAX_TOKEN_LENGTH = 8000;
-// A path may follow the token, because callers append one to the address of their gateway.
-const TOKEN_LINK = /^(?<base>[^#]*?)\/?#token=(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+// A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
+const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
 const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
@@ -19,10 +20,10 @@ export function splitTokenLink(address) {
   return token === undefined ? { address } : { address: base + path, token: unescapeToken(token) };
 }
 
-/** Decode the percent escapes of a token from a link. */
+/** Decode the percent escapes of a token from a link. The punctuation of a sentence may follow a player token. */
 export function unescapeToken(token) {
   try {
-    return decodeURIComponent(token);
+    return decodeURIComponent(token).replace(PUNCTUATED_JWT, "$1");
   } catch {
     return token; // the token contains a percent sign that is not an escape
   }

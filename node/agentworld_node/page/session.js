@@ -12,7 +12,7 @@ import { request } from "./transport.js";
 // A reverse proxy can serve several worlds under one origin.
 const STORAGE_KEY = `agent-world token ${location.pathname}`;
 // The token may be combined with a block or a comparison, as in #300&token=TOKEN or #token=TOKEN&45-300.
-const TOKEN_FRAGMENT = /^#(?:(?<before>.*?)&)?token=(?<token>.*?)(?:&(?<after>\d+(?:-\d+)?))?$/;
+const TOKEN_FRAGMENT = /^#(?:(?<before>.*?)&)?token(?:=|%3[Dd])(?<token>.*?)(?:&(?<after>\d+(?:-\d+)?))?$/;
 const PERMISSION_HEADER = "Agentworld-May";
 const SIGN_IN_REASONS = ["missing_token", "invalid_token", "malformed_token"];
 const SIGN_IN_TIMEOUT_MS = 15_000;

@@ -16,6 +16,7 @@ from agentworld_client.credentials import Credentials, register_credentials
 from agentworld_client.errors import GatewayError, OutcomeUnknown
 from agentworld_client.exactly_once import error_results, may_be_committed
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.links import split_link
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
@@ -95,6 +96,14 @@ async def test_the_token_of_a_link_is_sent_and_never_shown(ending: str, monkeypa
     assert gateway.authorizations == [f"Bearer {NEW}"]
     assert gateway.requests[0][1].endswith("/v1/status")
     assert NEW not in client.url + repr(client) + redact_urls(link) + format_command("status", gateway=link)
+
+
+@pytest.mark.parametrize("ending", ["#token={}.", "#token={}).", "#token%3D{}", "%23token%3d{}", "%23token={}"])
+def test_a_ticket_survives_the_punctuation_and_the_escapes_of_a_chat(ending: str) -> None:
+    ticket = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl-_"
+    assert split_link(link := f"{URL}/{ending.format(ticket)}") == (f"{URL}/", ticket)
+    assert ticket not in redact_urls(link)
+    assert split_link(f"{URL}/#token={NEW}.")[1] == f"{NEW}.", "any other token may end with punctuation"
 
 
 @pytest.mark.parametrize(

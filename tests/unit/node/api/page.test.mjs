@@ -331,3 +331,10 @@ assert.deepEqual(describeRow(keyed.eventRows.at(-1)), [
   `bob ${sentence("agent.left")}`, sentence("agent.key_changed to none", "bob"), sentence("agent.key_changed", "reserved"),
 ]);
 assert.deepEqual(diffScenes(unchanged, keyed).at(-1), { kind: "agent", id: "ada", path: ["public key"], before: "aa", after: "bb" });
+
+// A ticket survives the punctuation and the escapes of a chat. Any other token may end with punctuation.
+const { splitTokenLink } = await read("credentials");
+const ticket = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl-_";
+for (const ending of [`#token=${ticket}.`, `#token=${ticket}).`, `#token%3D${ticket}`, `%23token%3d${ticket}`])
+  assert.deepEqual(splitTokenLink(`https://host/${ending}`), { address: "https://host/", token: ticket });
+assert.equal(splitTokenLink("https://host/#token=shared.token.").token, "shared.token.");
