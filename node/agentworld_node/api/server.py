@@ -47,7 +47,7 @@ from agentworld_core.messages import (
     directory_or_revocation,
 )
 from agentworld_core.ordering.lease import WriterTransfer
-from agentworld_core.ordering.mempool import PendingAction
+from agentworld_core.ordering.mempool import NonceContested, PendingAction
 from agentworld_core.signing import key_id_of, unsigned_id
 from agentworld_core.world.agent_keys import WRONG_KEY, is_banned
 from agentworld_core.world.modules.module_table import last_beat
@@ -295,7 +295,7 @@ async def _resolve_used_nonce(node: Node, action: ActionEnvelope, result: Submit
     if old_receipt is not None:
         return Accepted(old_receipt, duplicate=True)
     prunes = node.settings_file.content.storage.prune_to_bucket or node.pruned.height > 0
-    if prunes and not isinstance(result, ReceiptPruned):
+    if prunes and not isinstance(result, NonceContested):
         # Clients sign an action again after nonce_used, which would repeat one that is in a pruned block.
         message = "is already used, by another action or by this one in a pruned block"
         remedy = "sign the action again only if you have not sent it before; otherwise check the state or the events"

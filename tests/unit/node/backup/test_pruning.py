@@ -22,12 +22,14 @@ from agentworld_client.keys import generate
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
+from agentworld_core.world.actions import sign_action
 from agentworld_node.backup import index, pruned_history, pruning, uploader
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync import bucket_fallback
 from agentworld_node.sync.backfill import HistoryFetcher
 from agentworld_node.sync.snapshot_recovery import recover_snapshot
+from tests.unit.node.api.test_rate_limits import several
 from tests.unit.node.backup.test_uploader import SPEC, write_key
 from tests.unit.node.material import agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, get
@@ -424,6 +426,15 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(
         (result,) = await client.submit([move], wait=True)
     assert result.get("error", {}).get("code") == "receipt_pruned", result
     assert unpruned.validator.height == 16
+
+
+@pytest.mark.slow
+async def test_a_nonce_of_a_pending_action_is_not_reported_as_pruned(pruned: PruningWorld) -> None:
+    mover = pruned.agent
+    first = mover.act("agent.move", {"to": [7, 7]})
+    rival = sign_action(dataclasses.replace(first, timestamp_ms=first.timestamp_ms + 1), mover.signer)
+    _, refused = await several(pruned.validator, [first, rival])
+    assert (refused["error"]["code"], refused["error"].get("waiting")) == ("nonce_used", first.action_id)
 
 
 @pytest.mark.slow
