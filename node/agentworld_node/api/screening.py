@@ -158,7 +158,7 @@ def _measure_each(
                 remedy="use one of the actions that the world describes",
                 reason="objects_unused",
             )
-        elif (claim := claim_of(action, payload, agent_id=agent_id, tick=tick)) is not None:
+        elif (claim := claim_of(action, payload, tree, agent_id=agent_id, tick=tick)) is not None:
             needs[action.action_id] = claim
     return needs
 

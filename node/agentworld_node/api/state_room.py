@@ -76,7 +76,7 @@ def is_seal(payload: Any) -> bool:
     return isinstance(data["hash"], str) and re.fullmatch("[0-9a-f]{64}", data["hash"]) is not None
 
 
-def claim_of(action: ActionEnvelope, payload: Any, *, agent_id: str, tick: int) -> Claim | None:
+def claim_of(action: ActionEnvelope, payload: Any, tree: Tree, *, agent_id: str, tick: int) -> Claim | None:
     """Return the claim of a valid action of GROWING_KINDS. ``agent_id`` is empty for a client with a shared token."""
     kind = action.action_kind
     if kind == AGENT_REGISTER and agent_id:
@@ -95,7 +95,9 @@ def claim_of(action: ActionEnvelope, payload: Any, *, agent_id: str, tick: int) 
         eighths = 7 if agent_id else 6
     key = ObjectRecord.key(payload["object_id"])
     size = record_size(key, ObjectRecord(action.actor_id, 1, data).encode())
-    replaces = key if kind == OBJECT_UPDATE else b""
+    # The size of another agent's object must not count, or refusals would reveal it.
+    old = ObjectRecord.read(tree, payload["object_id"]) if kind == OBJECT_UPDATE else None
+    replaces = key if kind == OBJECT_UPDATE and (old is None or old.owner == action.actor_id) else b""
     return Claim(data=Data.OBJECTS, size=size, eighths=eighths, owner=agent_id, replaces=replaces)
 
 

@@ -313,6 +313,14 @@ class TestStateOfSharedToken:
             ]
             assert await outcomes(node, "players", others) == ["ok"] * 3
 
+    async def test_a_refusal_does_not_reveal_the_size_of_another_agents_object(self, tmp_path: Path) -> None:
+        ada, eve = agent("ada"), agent("eve")
+        async with small_world(tmp_path) as node:
+            await outcomes(node, "team", [register(ada), register(eve), create(ada, "move", "scissors")])
+            await outcomes(node, "team", [create(eve, f"o{n}", "x" * 16_000) for n in range(13)])
+            guesses = [eve.act("object.update", {"object_id": "move", "data": "x" * size}) for size in (4, 12)]
+            assert await outcomes(node, "players", guesses) == ["reserved"] * 2
+
     async def test_pending_actions_cannot_pass_the_check_together(self, tmp_path: Path) -> None:
         eve = agent("eve")
         async with small_world(tmp_path) as node:
