@@ -6,6 +6,7 @@ checks the requests in progress again every second, so that revoking a token or 
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping
@@ -39,6 +40,8 @@ from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, 
 from agentworld_node.util.aio import sleep_aligned
 
 RECHECK_INTERVAL_SECONDS = 1.0
+CHECKS_PER_TURN = 32
+"""Other tasks run after this many checks. After a change of the policy, each player token costs a signature check."""
 PERMISSION_HEADER = "Agentworld-May"
 """The response header that tells the web UI its user's role: ``look`` (Read), ``play`` (Submit) or ``player``."""
 
@@ -128,7 +131,9 @@ class Guard:
         """Disconnect, until canceled, the requests in progress that the current policy no longer allows."""
         while self._access is not None:
             await sleep_aligned(RECHECK_INTERVAL_SECONDS)
-            for attempt, connections in list(self._in_progress.items()):
+            for count, (attempt, connections) in enumerate(list(self._in_progress.items()), 1):
+                if not count % CHECKS_PER_TURN:
+                    await asyncio.sleep(0)
                 try:
                     authorize(self._identify(attempt), attempt.required)
                 except AgentWorldError:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import Mock
+
 import aiohttp
 from aiohttp import web
 
+from agentworld_core.errors import Unauthenticated
+from agentworld_node.api import guard
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS, build_app, http_server
+from agentworld_node.metrics import Metrics
 from tests.unit.node.material import Material
 from tests.unit.node.running import memory_world
+from tests.waiting import eventually
 
 
 async def test_every_route_declares_a_role(tmp_path):
@@ -34,3 +41,21 @@ async def test_a_route_without_a_role_is_refused_even_in_an_open_world(tmp_path)
                 assert (response.status, (await response.json())["error"]["code"]) == (403, "unauthorized")
         finally:
             await server.cleanup()
+
+
+async def test_other_tasks_run_while_the_guard_checks_many_requests_again(monkeypatch):
+    """After a change of the policy, every player token needs a new signature check."""
+    monkeypatch.setattr(guard, "RECHECK_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(guard.Guard, "_identify", Mock(side_effect=Unauthenticated("is revoked")))
+    checker, aborted, progress = guard.Guard({}, Mock(), Metrics(), is_banned=bool), set(), []
+
+    def abort(number):
+        if not aborted:
+            asyncio.get_running_loop().call_soon(lambda: progress.append(len(aborted)))
+        aborted.add(number)
+
+    checker._in_progress = {Mock(): {Mock(abort=lambda number=number: abort(number))} for number in range(100)}
+    task = asyncio.create_task(checker.end_revoked_requests())
+    await eventually(lambda: len(aborted) == 100)
+    task.cancel()
+    assert progress[0] < 100
