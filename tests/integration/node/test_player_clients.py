@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import itertools
 import json
@@ -19,9 +20,10 @@ from agentworld_client.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.errors import GatewayError
 from agentworld_client.keys import generate, load, save
 from agentworld_client.mcp.transcript import check
-from agentworld_control.tickets import TicketKey
+from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey
 from agentworld_core.access import ClientRules, PlayerRules
 from agentworld_core.errors import Unauthorized
+from agentworld_core.player_claims import CLOCK_SKEW_MS
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.integration.test_mcp import call, first_line, mcp_process, on_http
 from tests.integration.worlds import CLI, SECONDS, run_cli
@@ -105,6 +107,22 @@ async def test_a_stream_and_actions_survive_a_new_token_and_a_new_key_but_not_a_
         await assign_key(team, "pod", None)
         with pytest.raises(GatewayError, match="is banned from this world"):
             await asyncio.wait_for(following, SECONDS)
+
+
+@pytest.mark.parametrize(("cause", "reason"), [("ban", "agent_banned"), ("expiry", "invalid_token")])
+async def test_a_poll_that_no_block_ends_is_cut(node, cause, reason):
+    remaining_ms = 3000 if cause == "expiry" else 3_600_000
+    ticket = KEY.issue(WORLD, cause, now_ms=now_ms() - TICKET_LIFETIME_MS - CLOCK_SKEW_MS + remaining_ms)
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.http_port)
+    with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+        target = "/v1/player/world?after=999999&wait_s=30"
+        writer.write(f"GET {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {ticket}\r\n\r\n".encode())
+        if cause == "ban":
+            async with node.client_with(TOKENS["team"]) as team:
+                await assign_key(team, cause, None)
+        assert not (await reader.read(1000)).startswith(b"HTTP/1.1 200"), "the poll ran to its end"
+    _, text = await node.request("GET", f"{node.url}/v1/player/world", ticket)
+    assert json.loads(text)["error"]["reason"] == reason
 
 
 async def test_the_cli_acts_reads_and_replaces_its_key_with_a_link(node):
