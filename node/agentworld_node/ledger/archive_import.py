@@ -7,6 +7,7 @@ leaves only that directory behind, and the next import resumes from it.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import shutil
 from collections.abc import Callable, Iterator
@@ -119,7 +120,9 @@ async def import_world(
         final_check(verifier.chain)
         with typed_errors("creating the data directory", target.parent):
             create_dirs(LOCAL_FILES, target.parent)
-        return await _finish(work_dir, target, verifier.report(), origin=origin)
+        # A resumed import has not seen the earlier key changes, and must give the same report as an uninterrupted one.
+        report = dataclasses.replace(verifier.report(), key_changes=None)
+        return await _finish(work_dir, target, report, origin=origin)
     except NotAvailable:
         raise
     except Exception:

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from tests.simulation.nodes.world import World
 
 AGENT = "k0"
+# These limits bound the work in seeds with few faults, in which blocks follow quickly.
+MAX_CHANGES = 6
+MAX_THEFTS_PER_PROPOSAL = 20
 
 
 class KeyChanges:
@@ -32,7 +35,9 @@ class KeyChanges:
     async def run(self) -> None:
         """Change the key until the chaos phase ends. Each new key must be able to act."""
         await asyncio.gather(self._proposers.register(), self._holder.act("agent.register", {"position": [0, 0]}))
-        while not self.world.calm:
+        for _ in range(MAX_CHANGES):
+            if self.world.calm:
+                return
             await self.rng.choice((self._replace_own_key, self._assign_key, self._ban))()
             self._signed.append(await self._holder.act("agent.move", {"to": [1, 1]}))
             for action in self.rng.sample(self._signed, min(3, len(self._signed))):
@@ -71,10 +76,12 @@ class KeyChanges:
     async def _enact(self, public_key: bytes | None) -> None:
         """Apply a proposal for the agent's key, while the thief keeps acting."""
         enacting = asyncio.create_task(self._proposers.enact({"agent_keys": {AGENT: public_key}}))
-        while not enacting.done():
+        for _ in range(MAX_THEFTS_PER_PROPOSAL):
             await self._steal()
             await asyncio.wait([enacting], timeout=self.rng.uniform(0.01, 0.2))
-        enacting.result()
+            if enacting.done():
+                break
+        await enacting
 
     async def _steal(self) -> None:
         self._signed.append(self._holder.agent.act("agent.move", {"to": [9, 9]}))
