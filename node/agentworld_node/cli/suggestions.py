@@ -6,6 +6,7 @@ import os
 import shlex
 from pathlib import Path
 
+from agentworld_client.credentials import find_replacement
 from agentworld_client.util.redaction import without_token
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 
@@ -13,12 +14,16 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY
 def format_command(*arguments: object, gateway: str | None = None, key: Path | None = None) -> str:
     """Return a shell-quoted ``agentworld`` command line to suggest to the user.
 
-    ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default.
+    ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default. The
+    owner of a protected world gets the variable instead, because a command with ``--gateway`` would need a token.
     """
     default_gateways = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
     options: list[object] = []
     if key is not None:
         options += ["--key", key]
-    if gateway not in default_gateways:
+    variable = ""
+    if gateway not in default_gateways and find_replacement(str(gateway)):
+        variable = f"AGENTWORLD_GATEWAY={shlex.quote(str(gateway))} "
+    elif gateway not in default_gateways:
         options += ["--gateway", without_token(str(gateway))]
-    return shlex.join(["agentworld", *map(str, (*arguments, *options))])
+    return variable + shlex.join(["agentworld", *map(str, (*arguments, *options))])

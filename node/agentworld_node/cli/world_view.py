@@ -19,6 +19,7 @@ from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.formats import print_json
+from agentworld_node.cli.local_worlds import world_arguments
 from agentworld_node.cli.output import console, print_pairs, rows_text
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import interfaces
@@ -195,7 +196,7 @@ def print_world(state: WorldState) -> None:
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
-    print_links(state.shared, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets, qr_code=False)
+    print_links(state, qr_code=False)
     for module in state.modules:
         for change in module.for_clients:
             console.print(f"for clients: {change}", markup=False)
@@ -247,16 +248,22 @@ def print_access(state: WorldState) -> None:
     print_pairs("Access", pairs)
 
 
-def print_links(links: Mapping[str, str], *, has_secrets: bool, has_tickets: bool, qr_code: bool = True) -> None:
+def ticket_command(state: WorldState) -> str:
+    """Return the command that prints tickets for a world."""
+    return f"agentworld share {world_arguments(Path(state.data))} --player ada,bob"
+
+
+def print_links(state: WorldState, *, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the link to play and usage hints.
 
     If the rules have secrets, the link to play is the one with the role Player. In a world with tickets, that link
     works only together with a ticket, so it is left out.
     """
+    links, has_secrets, has_tickets = state.shared, state.may_have_secrets, state.has_tickets
     if not links:
         return
     if has_tickets:
-        links = {**links, "player": "run `agentworld share --player ID` for each player"}
+        links = {**links, "player": f"name the players: {ticket_command(state)}"}
         watch_label = "shows all secrets" if has_secrets else "to watch"
         names = {"player": "to play", "look": watch_label, "play": "shows all, can take any free ID"}
     elif has_secrets:

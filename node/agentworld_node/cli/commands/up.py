@@ -39,7 +39,15 @@ from agentworld_node.cli.local.world_choice import WorldChoice, check_project, c
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, default_base_dir, local_world, record_world, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, MANIFEST_FILES, Data, Detach, OutputOption, Port, Share
 from agentworld_node.cli.output import console, errors, print_pairs
-from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_access, print_links
+from agentworld_node.cli.world_view import (
+    JsonView,
+    LiveView,
+    PlainView,
+    observe_command,
+    print_access,
+    print_links,
+    ticket_command,
+)
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import ApplyResult, check_installed
@@ -270,14 +278,14 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")
     print_line("")
-    print_links(state.shared, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets)
+    print_links(state)
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
     """Return shell commands to try with a running world, to be run from the current directory.
 
-    ``new`` adds the commands that create a first agent. ``elsewhere`` means that the commands will run in another
-    terminal, where the virtual environment is not active.
+    ``new`` adds the commands that create a first agent, unless its name may belong to a player's ticket. ``elsewhere``
+    means that the commands will run in another terminal, where the virtual environment is not active.
     """
     variables = {}
     if shutil.which("agentworld") is None or (elsewhere and "VIRTUAL_ENV" in os.environ):
@@ -287,7 +295,9 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
     if Path(state.data).parent != default_base_dir().absolute():
         variables[DATA_VARIABLE] = shlex.quote(state.data)
     lines = [f"export {' '.join(f'{name}={value}' for name, value in variables.items())}"] if variables else []
-    if new:
+    if state.has_tickets:
+        lines.append(ticket_command(state))
+    elif new:
         if not Path(KEY_FILE).exists():
             lines.append(f"agentworld keys generate {KEY_FILE}")
         lines.append(

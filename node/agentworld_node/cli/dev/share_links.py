@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 
 from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile
 from agentworld_node.cli.local.sharing import RENEW_LINKS
@@ -24,7 +25,7 @@ async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, sho
         if state is None:
             continue
         if had_secrets is None and should_print:
-            print_links(state.shared, has_secrets=has_secrets or state.may_have_secrets, has_tickets=state.has_tickets)
+            print_links(replace(state, may_have_secrets=has_secrets or state.may_have_secrets))
         elif state.shared and has_secrets and had_secrets is False:
             console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow", markup=False)
         had_secrets = has_secrets

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from agentworld_core.errors import NotAvailable
 from agentworld_node.cli.app import Answer
 from agentworld_node.cli.output import console
+from agentworld_node.cli.suggestions import format_command
 from agentworld_node.cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
 from agentworld_node.cli.world_view import print_certificate_note, print_links
 from agentworld_node.supervisor.access_store import read_ticket_key
@@ -33,11 +35,8 @@ async def share_world(world_dir: Path, request: ShareRequest | None = None) -> A
     links = await supervisor.share(request or default_share_request())
     if not links:
         return Answer({"shared": links}, lambda: console.print("the world is not shared"))
-    state = await supervisor.world()
-    return Answer(
-        {"shared": links},
-        lambda: print_links(links, has_secrets=state.may_have_secrets, has_tickets=state.has_tickets),
-    )
+    state = replace(await supervisor.world(), shared=links)
+    return Answer({"shared": links}, lambda: print_links(state))
 
 
 async def share_with_players(world_dir: Path, request: ShareRequest, agent_ids: Sequence[str]) -> Answer:
@@ -45,7 +44,10 @@ async def share_with_players(world_dir: Path, request: ShareRequest, agent_ids: 
     supervisor = ControlClient(running_supervisor(world_dir))
     state = await supervisor.world()
     if not state.has_tickets:
-        raise tickets_disabled_error(state.world, "agentworld apply -f FILE --wait")
+        apply_command = format_command("apply", "-f", "FILE", "--data", world_dir, "--wait")
+        error = tickets_disabled_error(state.world, apply_command)
+        error.remedy = f"{error.remedy}. If you have no manifest, `agentworld init {state.world}` writes one"
+        raise error
     links = await supervisor.share(request)
     key = read_ticket_key(world_dir)
     if key is None:

@@ -19,12 +19,14 @@ from typer.testing import CliRunner, Result
 
 from agentworld_client import gateway as gateway_module
 from agentworld_client import submit as submit_module
+from agentworld_client.credentials import Credentials, Endpoint
 from agentworld_client.keys import save
 from agentworld_client.status import NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.messages import RevokedKey
 from agentworld_core.signing import unsigned_id
+from agentworld_node.cli import suggestions
 from agentworld_node.cli.app import FAILED, INTERRUPTED, NO_ANSWER, NOT_VERIFIED, USAGE, app, main
 from agentworld_node.cli.foreground import read_config
 from agentworld_node.cli.suggestions import format_command
@@ -54,6 +56,11 @@ def test_suggested_command_includes_the_gateway_only_if_it_is_not_the_default(
     assert (
         format_command("submit", gateway="http://127.0.0.1:8080") == "agentworld submit --gateway http://127.0.0.1:8080"
     )
+
+
+def test_suggested_command_keeps_the_access_of_the_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suggestions, "find_replacement", lambda url: Endpoint(url, Credentials()))
+    assert format_command("submit", gateway="http://a:1") == "AGENTWORLD_GATEWAY=http://a:1 agentworld submit"
 
 
 class Background:

@@ -180,6 +180,13 @@ class TestWorldChoice:
         monkeypatch.delenv("VIRTUAL_ENV")
         assert next_steps(state, new=False, elsewhere=True)[0] == "agentworld status"
 
+    def test_next_steps_with_tickets_print_them_and_take_no_name_of_a_player(self, base: Path) -> None:
+        data, access = base / ".dev" / "guess", {"players": {}}
+        state = WorldState(world="guess", world_id="guess", genesis_hash="", gateway="", data=str(data), access=access)
+        steps = next_steps(state, new=True, elsewhere=False)
+        assert f"agentworld share --data {data} --player ada,bob" in steps
+        assert "agent.register" not in str(steps)
+
     @pytest.mark.parametrize(
         ("running", "told"),
         [(True, "agentworld status"), (False, "agentworld up aurora")],

@@ -14,6 +14,7 @@ from agentworld_node.cli.world_view import print_links
 from agentworld_node.supervisor import interfaces
 from agentworld_node.supervisor.interfaces import Interface, best_first
 from agentworld_node.supervisor.share_certificate import server_context
+from agentworld_node.supervisor.status import WorldState
 
 WIFI = Interface(name="wlp3s0", address="192.168.1.5")
 WIRED = Interface(name="eth0", address="192.168.1.6")
@@ -52,8 +53,17 @@ def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: py
 def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
     with console.capture() as captured:
+        links = {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}
         print_links(
-            {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}, has_secrets=False, has_tickets=False
+            WorldState(
+                world="aurora",
+                world_id="aurora",
+                genesis_hash="",
+                gateway="",
+                data="",
+                shared=links,
+                may_have_secrets=False,
+            )
         )
     assert "192.168.1.5, the address of wlp3s0" in captured.get()
     assert "agentworld share --at 10.8.0.2  # office, a VPN" in captured.get()
