@@ -16,6 +16,7 @@ import enum
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Any
 
 from agentworld_core.codec import Value
@@ -34,6 +35,8 @@ QUOTA_DIVISOR = 32
 PENDING_DIVISOR = 8
 IDENTITY_BYTES = 1024
 """An upper bound for the records that a registration or a key change adds."""
+MAX_INLINE_CHANGES = 256
+"""Up to this many changed objects, and as many messages, are counted without a thread."""
 
 GROWING_KINDS = frozenset({AGENT_REGISTER, AGENT_REKEY, OBJECT_CREATE, OBJECT_UPDATE, MESSAGE_SEND})
 
@@ -44,6 +47,9 @@ class Data(enum.Enum):
     OBJECTS = "objects"
     MAIL = "messages"
     IDENTITIES = "agents and keys"
+
+
+_PREFIXES = {Data.OBJECTS: b"object/", Data.MAIL: b"mail/"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,7 +118,8 @@ class Holdings:
     async def update(self, latest: Callable[[], Tree]) -> None:
         """Count the changes up to the state that ``latest`` returns. The first call reads all objects and mail."""
         async with self._updating:
-            if (tree := latest()) is not self._tree:
+            # While a request waits for a thread, a later one of the same agent can overtake it and use up its nonce.
+            if _has_many_changes(self._tree, tree := latest()):
                 self._advance(tree, await asyncio.to_thread(_count_changes, self._tree, tree))
             # A block that was committed meanwhile has released its claims, so its data must be counted here.
             self._advance(latest(), _count_changes(self._tree, latest()))
@@ -125,9 +132,13 @@ class Holdings:
         self._tree = tree
 
 
+def _has_many_changes(before: Tree, after: Tree) -> bool:
+    return any(any(islice(after.changes(before, prefix), MAX_INLINE_CHANGES, None)) for prefix in _PREFIXES.values())
+
+
 def _count_changes(before: Tree, after: Tree) -> Counter[tuple[Data, str]]:
     changes: Counter[tuple[Data, str]] = Counter()
-    for data, prefix in ((Data.OBJECTS, b"object/"), (Data.MAIL, b"mail/")):
+    for data, prefix in _PREFIXES.items():
         for key, old, new in after.changes(before, prefix):
             for sign, record in ((-1, old), (1, new)):
                 if record is not None:

@@ -78,7 +78,7 @@ from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.gossip_queue import GossipQueue
-from agentworld_node.gateway.key_changes import EarlyActions, awaited_key_error, is_key_error
+from agentworld_node.gateway.key_changes import EarlyActions, awaited_key_error, expected_nonce, is_key_error
 from agentworld_node.gateway.mempool_file import SavedAction
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.ledger.ledger import Ledger
@@ -498,7 +498,7 @@ class GatewayRole:
                 source=source,
                 now_ms=monotonic_ms() - waited_ms,
                 accepted_at_ms=unix_ms() if accepted_at_ms is None else accepted_at_ms,
-                next_nonce=self._deduplicator.actors().nonces(action.actor_id, action.public_key).next_free,
+                next_nonce=expected_nonce(self._deduplicator.actors(), action),
                 forwarded=forwarded,
                 client=origin[0],
                 sender=origin[1],

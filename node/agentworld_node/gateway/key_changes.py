@@ -14,6 +14,7 @@ from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.deferred import GossipedAction
 from agentworld_core.ordering.mempool import RETRY_AFTER_MS
+from agentworld_core.world.actions import ActorCache
 from agentworld_core.world.agent_keys import AGENT_BANNED, AGENT_REKEY, WRONG_KEY
 
 MAX_EARLY_ACTIONS = 1024
@@ -32,6 +33,16 @@ def awaited_key_error(action: ActionEnvelope, pending: Iterable[ActionEnvelope])
         return None
     message = f"the {AGENT_REKEY} action for this key is not committed on this node yet"
     return Busy(message, field="public_key", remedy="try again", retry_after_ms=RETRY_AFTER_MS)
+
+
+def expected_nonce(actors: ActorCache, action: ActionEnvelope) -> int:
+    """Return the argument ``next_nonce`` of ``Mempool.add``.
+
+    A new key has used no nonce, and clients send it all the actions that have waited for the change at once. The value
+    1 makes the mempool wait for lower nonces, as it does when a program starts.
+    """
+    next_free = actors.nonces(action.actor_id, action.public_key).next_free
+    return next_free or int(actors.agent(action.actor_id) is not None)
 
 
 class EarlyActions:

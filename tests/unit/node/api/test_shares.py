@@ -24,7 +24,9 @@ from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
 from agentworld_core.world.modules.capacity import state_size
-from agentworld_node.api import budget, limits, rate_limits
+from agentworld_core.world.state import MailRecord
+from agentworld_core.world.tree import Tree
+from agentworld_node.api import budget, limits, rate_limits, state_room
 from agentworld_node.api.budget import Account, MemoryBudget
 from agentworld_node.api.guard import Guard
 from agentworld_node.api.limits import ConcurrencyLimit
@@ -371,6 +373,14 @@ class TestStateOfSharedToken:
 
 
 class TestStateOfAgents:
+    @pytest.mark.parametrize(("count", "waits"), [(1, False), (state_room.MAX_INLINE_CHANGES + 1, True)])
+    async def test_later_requests_cannot_overtake_the_count_of_a_few_changes(self, count: int, waits: bool) -> None:
+        tree = Tree.empty().update({MailRecord.key("ada", n): MailRecord("eve", 0, 1).encode() for n in range(count)})
+        holdings, others = state_room.Holdings(), []
+        asyncio.get_running_loop().call_soon(others.append, "ran")
+        await holdings.update(lambda: tree)
+        assert (bool(others), holdings.sizes[state_room.Data.MAIL, "eve"]) == (waits, state_size(tree))
+
     async def test_without_rules_for_objects_an_agent_can_only_seal_transcripts(self, tmp_path: Path) -> None:
         ada = agent("ada")
         async with small_world(tmp_path) as node:

@@ -23,7 +23,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope, Actions, Receipt
 from agentworld_core.ordering.deferred import GossipedAction
-from agentworld_core.ordering.mempool import PendingAction
+from agentworld_core.ordering.mempool import LARGE_GAP_WAIT_MS, PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
@@ -122,6 +122,16 @@ class TestKeyChanges:
             await it.apply(key_change.bundles[1])
             await gateway._process_gossip([("peer", encode(Actions(self.NEW[1:])))])
             assert tuple(entry.action for entry in it.mempool) == self.NEW
+
+    async def test_the_first_action_of_the_new_key_waits_for_lower_nonces(
+        self, tmp_path: Path, key_change: Chain
+    ) -> None:
+        async with rig(tmp_path, key_change) as it:
+            gateway = it.gateway()
+            await it.apply(*key_change.bundles)
+            await gateway.submit([action("ada", "agent.move", {"to": [1, 1]}, 5000, key="ada-2")])
+            (entry,) = it.mempool
+            assert [it.mempool.is_ready(entry.since_ms + wait) for wait in (0, LARGE_GAP_WAIT_MS)] == [False, True]
 
     async def test_the_new_key_may_retry_while_its_change_is_pending(self, tmp_path: Path) -> None:
         chain = Chain()
