@@ -118,6 +118,10 @@ HARMLESS = (
     "Kubernetes would delete them again",
     "docs/operations/managing-worlds.md for how to delete the old world",
     "delete the record that contains it",  # an unreadable deployment checkpoint; the module's data is in the ledger
+    "Edit it, or delete one of the two",  # deleting an AgentKey changes nothing in the ledger
+    "update or delete this AgentKey",
+    "delete some objects",  # a player chooses which of its own objects it no longer needs
+    "delete data that is no longer needed",
     "--force-reinstall",
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",

@@ -111,6 +111,7 @@ DOCUMENT: dict[str, Any] = {
         }
     ],
     "access_revision": "9251d7a054647ea4",
+    "issuer_problem": "pending",
     "alerts": {
         "accepted": 9,
         "delivered": 4,
@@ -205,6 +206,7 @@ STATUS = NodeStatus(
         ),
     ),
     access_revision="9251d7a054647ea4",
+    issuer_problem="pending",
     alerts=AlertsState(
         accepted=9,
         delivered=4,

@@ -291,7 +291,7 @@ async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setenv("http_proxy", receiver.url.replace("//", "//us:GEHEIM@"))
-    monkeypatch.setattr(module, "_is_internal_host", lambda _host: asyncio.sleep(0, result=False))
+    monkeypatch.setattr(proxies, "_is_internal_host", lambda _host: asyncio.sleep(0, result=False))
     await send("webhook", "http://hooks.invalid/hook")
     ((_, headers, _),) = receiver.requests
     assert (headers["Host"], "Proxy-Authorization" in headers) == ("hooks.invalid", True)
