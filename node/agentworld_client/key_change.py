@@ -39,10 +39,10 @@ async def replace_key(client: GatewayClient, agent: Agent, *, key: Ed25519Signer
     new_key = key_ring_of(agent).prepare(key)
     if record is None:
         # The old key is lost or stolen, so the administrator must be shown the new one.
-        await find_key(client, agent)
+        record = await find_key(client, agent)
     elif agent.signer.key_id != new_key.key_id:
         await _submit_change(client, agent, new_key, commit=commit)
-    if agent.signer.key_id != new_key.key_id:
+    if record is None or agent.signer.key_id != new_key.key_id:
         assignment = f"assign your new public key {new_key.public_key.hex()} to it with an AgentKey resource"
         raise wrong_key_error(agent.actor_id, f"ask the world's administrator to {assignment}")
 

@@ -191,6 +191,15 @@ async def test_agents_move_to_a_new_seed_whenever_they_connect(node, seed):
         assert len([event async for event in running.events(1, kind="agent.key_changed", follow=False)]) == 3
 
 
+async def test_a_new_seed_that_cannot_take_over_shows_its_key_instead_of_succeeding(node, seed, key_file):
+    async with connect(node.url, agent="ada", key=key_file) as owner:
+        await owner.register()
+    rotate(seed)
+    async with connect(node.url, agent="ada") as ada:
+        with pytest.raises(Unauthorized, match=derive_key(NEW_SEED, "ada").public_key.hex()):
+            await ada.rekey()
+
+
 @pytest.mark.parametrize("node", [4], indirect=True)
 async def test_an_older_world_names_the_upgrade(node, seed, key_file):
     async with connect(node.url, agent="ada") as ada, connect(node.url, agent="bob", key=key_file) as bob:
