@@ -53,8 +53,6 @@ INVALID_TOKEN = "invalid_token"  # noqa: S105 - a reason, not a secret
 """The reason of the error for a token that is unknown, revoked, expired or wrongly signed."""
 OTHER_AGENT = "other_agent"
 """The reason of the error for a client that names another agent than its player token does."""
-AGENT_BANNED = "agent_banned"
-"""The reason of the error for every request with the player token of a banned agent."""
 
 
 class Role(enum.Enum):

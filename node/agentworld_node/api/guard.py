@@ -16,7 +16,6 @@ from aiohttp import web
 
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import (
-    AGENT_BANNED,
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
     AccessPolicy,
@@ -30,6 +29,7 @@ from agentworld_core.access import (
 )
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
+from agentworld_core.world.agent_keys import AGENT_BANNED
 from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import Connection, connection_of
 from agentworld_node.api.requests import Handler
