@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.agent import ConnectedAgent
+from agentworld_client.agent import ConnectedAgent, refusal_error
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.exactly_once import find_unknown_outcome, latest_version
@@ -396,7 +396,7 @@ def _receipt_status(receipt: dict[str, Any]) -> str:
 def _receipt_row(receipt: dict[str, Any]) -> list[object]:
     if "error" in receipt:
         error = receipt["error"]
-        message = "; ".join(str(error[name]) for name in ("message", "remedy") if name in error)
+        message = "; ".join(filter(None, (refusal_error(error).message, error.get("remedy"))))
         return [receipt.get("action_id"), _receipt_status(receipt), None, f"{error['code']}: {message}"]
     outcome = outcome_text(receipt) if receipt["status"] == "committed" else "-"
     return [receipt["action_id"], receipt["status"], receipt.get("height"), outcome]

@@ -153,7 +153,7 @@ class TestSubmit:
     def test_refused_action_is_shown_and_exits_with_1(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
         assert result.exit_code == FAILED
-        assert "unauthorized" in result.stdout
+        assert "unauthorized: the agent ada is not registered" in result.stdout
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("submit", *ada, "message.send", '{"to": "nobody", "body": "hello"}', "-o", "json")
         assert (result.exit_code, lines(result)[0]["ok"]) == (FAILED, False)
