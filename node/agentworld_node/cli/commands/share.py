@@ -62,6 +62,9 @@ async def share(
         raise InvalidField("cannot be combined with --off or --certificate", field="--player")
     if world:
         world_dir = world_dir_by_name(world, data, prefer_running=True)
+        if agent_ids and not world_dir.exists():
+            remedy = f"if it is a player, use commas: --player {','.join([*agent_ids, world])}"
+            raise NotFound("there is no such local world", field="WORLD", value=world, remedy=remedy)
     else:
         world_dir = data or only_running_world_dir(command="share")
     if certificate:

@@ -369,6 +369,7 @@ class TestNamesAndRemedies:
             ("up lake.py", "agentworld dev lake.py"),
             ("up -f lake.py", "agentworld dev lake.py"),
             ("apply -f lake.py", "agentworld dev lake.py"),
+            ("share --player ada bob", "--player ada,bob"),
             ("dev world.yaml", "agentworld up -f world.yaml"),
             ("help", "agentworld --help"),
             ("run lake.py", "agentworld dev FILE"),
