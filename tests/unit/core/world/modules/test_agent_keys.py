@@ -292,7 +292,7 @@ def test_a_reserved_id_counts_as_unregistered_for_its_key_and_as_taken_for_any_o
     assert world.do("ada", "agent.move", {"to": [1, 1]}).message == "ada is not registered"
     with pytest.raises(NotFound):
         check_key(world.tree, Requester("ada", key("ada")))
-    with pytest.raises(Unauthorized, match=key("eve").hex()):
+    with pytest.raises(Unauthorized, match="is registered with a different key"):
         check_key(world.tree, Requester("ada", key("eve")))
 
 
