@@ -355,6 +355,15 @@ def missing_ticket_error() -> Unauthenticated:
     )
 
 
+def missing_player_token_error() -> Unauthenticated:
+    """Build the error for a client without any token in a world with player tokens."""
+    return Unauthenticated(
+        "this request needs a bearer token",
+        remedy="to play, use your link with #token= as the gateway address. Otherwise set AGENTWORLD_TOKEN",
+        reason="missing_token",
+    )
+
+
 def authorize(client: Client, required: Role) -> None:
     """Raise Unauthenticated (401) or Unauthorized (403) unless the client may use a route that needs ``required``."""
     if client.role.includes(required):

@@ -24,6 +24,7 @@ from agentworld_core.access import (
     authenticate,
     authorize,
     limit_role,
+    missing_player_token_error,
     missing_ticket_error,
     parse_bearer_token,
 )
@@ -46,6 +47,7 @@ PERMISSION_HEADER = "Agentworld-May"
 """The response header that tells the web UI its user's role: ``look`` (Read), ``play`` (Submit) or ``player``."""
 
 _PERMISSIONS = {Role.READ: "look", Role.SUBMIT: "play", Role.PLAYER: "player", Role.VIEW: "player"}
+_CLIENT_ROLES = (Role.VIEW, Role.PLAYER, Role.READ, Role.SUBMIT)
 _ROLE_LIMITS = {role.value: role for role in (Role.READ, Role.SUBMIT, Role.PLAYER)}
 
 
@@ -176,7 +178,11 @@ class Guard:
         client = self._authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port)
         if attempt.role_limit is not None:
             client = limit_role(client, attempt.role_limit)
-        if policy is not None and policy.players is not None and client.role is Role.PLAYER and not client.agent_id:
+        if policy is None or policy.players is None:
+            return client
+        if client.role is Role.NONE and attempt.required in _CLIENT_ROLES:
+            raise missing_player_token_error()
+        if client.role is Role.PLAYER and not client.agent_id:
             client = self._identify_guest(policy, attempt)
         if client.agent_id and attempt.required is not Role.NONE and self._is_banned(client.agent_id):
             remedy = "ask the world's administrator, who can lift the ban"
