@@ -36,6 +36,10 @@ HOLD = """{
 }"""
 
 
+class PageNavigated(AssertionError):
+    """The page was replaced while a command ran in it."""
+
+
 class Page(ABC):
     """A browser tab. ``problems`` collects its uncaught exceptions and console errors, such as blocked requests."""
 
@@ -95,6 +99,8 @@ class Page(ABC):
         self._waiting[command_id] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": command_id, "method": method, "params": params})
         response = await self._waiting[command_id]
+        if "navigated" in str(response.get("error")):
+            raise PageNavigated(response)
         assert "error" not in response, response
         return response["result"]
 
@@ -106,8 +112,15 @@ class Page(ABC):
         visible = f"[...document.querySelectorAll({json.dumps(selector)})].filter((one) => one.checkVisibility())"
         has_texts = f"{json.dumps(texts)}.every((text) => one.innerText.replace(/\\s+/g, ' ').includes(text))"
         script = f"{visible}.some((one) => {has_texts})"
+
+        async def is_shown() -> bool:
+            try:
+                return await self.run(script)
+            except PageNavigated:  # the page has reloaded itself during this poll, as it does after signing out
+                return False
+
         try:
-            await until(lambda: self.run(script), f"{selector} is visible and has the texts {texts}")
+            await until(is_shown, f"{selector} is visible and has the texts {texts}")
         except AssertionError:
             print(await self.run("document.body.innerText"), self.problems)
             raise

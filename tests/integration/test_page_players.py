@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import signal
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -413,7 +414,8 @@ print([ida.id, inspect(shown, {{ depth: 9 }}).includes(link.split("=")[1])]);
 print(await failure(connect({{ gateway: link, ca, keyFile, id: "bob" }})));
 print(await failure(new Agent({{ ...ida, gateway: link, ca, id: "bob" }}).register()));
 const stranger = await connect({{ gateway: link, ca, keyFile: keyFile + "2" }});
-print((await failure(stranger.register())).includes(hex(stranger.publicKey)));
+const refusal = await failure(stranger.register());
+print([refusal.includes(hex(stranger.publicKey)), refusal.includes("rekey"), await failure(stranger.rekey())]);
 
 const from = (await playerWorld({{ gateway: link, ca }})).height + 1;
 async function listen(agent, words = []) {{
@@ -432,11 +434,13 @@ print(await failure(own.rekey()));
 await own.rekey(newKey);
 print((await own.view()).views.vault.shouted);
 """
-    identity, wrong_id, other_agent, is_key_shown, (heard, has_followed, key), no_store, word = await run(program)
+    identity, wrong_id, other_agent, stranger, (heard, has_followed, key), no_store, word = await run(program)
     assert identity == ["ida", False]
     assert "the token is for the agent ida" in wrong_id
     assert other_agent.startswith("AccessDenied | unauthorized | other_agent")
-    assert is_key_shown
+    is_refused_key_shown, advises_rekey, rekey_error = stranger
+    assert (is_refused_key_shown, advises_rekey) == (False, True), "a refused key may be a stolen one"
+    assert re.search("[0-9a-f]{64}", rekey_error), "the error of rekey has a new public key for the administrator"
     assert (heard, has_followed) == ("abcdefghi", True)
     assert keys.load(tmp_path / "ida.pem").public_key.hex() == key
     assert "newKey: is required" in no_store
