@@ -20,6 +20,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.player_claims import provider_agent_id
 from agentworld_node.supervisor.ports import free_port
+from agentworld_node.supervisor.status import WorldState
 from tests.authority import Authority
 from tests.integration.worlds import LocalWorld, run_cli, world
 from tests.js_packages import with_packages
@@ -109,6 +110,10 @@ async def share(local: LocalWorld, *words: str) -> dict[str, Any]:
     return json.loads(result.stdout)
 
 
+def is_access_applied(state: WorldState) -> bool:
+    return any((row["type"], row["status"]) == ("AccessApplied", "True") for row in state.conditions)
+
+
 async def check_flawed_tokens_are_refused(url: str, provider: Provider) -> None:
     for options, problem in (
         ({"audience": "another-world"}, "its claim aud must contain aurora"),
@@ -158,7 +163,7 @@ async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: P
 
         await provider.start(old_key, curve_key)
         assert await present(url, of_old_key) == (200, ada)
-        await local.when(lambda state: not state.access_problems, "the problem is gone")
+        await local.when(is_access_applied, "the validator has the issuer's keys too")
         assert await present(url, await provider.token("ada", algorithm="ES256")) == (200, ada)
         await check_flawed_tokens_are_refused(url, provider)
         assert await register(url, await provider.token("bob"), ada) == "other_agent"
