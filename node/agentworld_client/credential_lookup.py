@@ -236,16 +236,19 @@ class CredentialLookup:
 
 
 def _tokens_in(file: CredentialFile) -> Iterator[str]:
-    """Yield the token in a file, then a newer one, and then the previous one, without repeating any.
+    """Yield the token in a file, then a newer one, and then the previous one.
 
     The kubelet may update the client's copy of a Secret a minute before the gateway's. Until then, the gateway accepts
     only the previous token.
     """
-    tried: set[str] = set()
+    tried: list[str] = []
     for read in (file.content, file.reload, file.previous_content):
         if (token := read(time.monotonic())) not in tried:
-            tried.add(token)
+            tried.append(token)
             yield token
+    # The gateway may have switched from the previous token to the current one between the two attempts.
+    if tried[-1] != (current := file.content(time.monotonic())):
+        yield current
 
 
 @functools.lru_cache(maxsize=1024)  # the cache limits the warning to one per address

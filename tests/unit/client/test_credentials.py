@@ -189,7 +189,7 @@ async def test_a_401_tries_the_new_and_then_the_previous_token_of_the_file(
         await client.status()  # this gateway has not loaded the new token yet
         with pytest.raises(GatewayError, match="unauthenticated"):
             await client.status()
-    assert gateway.authorizations == [f"Bearer {token}" for token in (OLD, NEW, NEW, OLD, NEW, OLD)]
+    assert gateway.authorizations == [f"Bearer {token}" for token in (OLD, NEW, NEW, OLD, NEW, OLD, NEW)]
 
 
 async def test_a_token_does_not_follow_a_redirect_to_another_origin() -> None:
@@ -241,3 +241,13 @@ async def test_a_denied_retry_leaves_the_outcome_unknown(denial: web.Response) -
             await commit(client, action)
     assert isinstance(caught.value.__cause__, GatewayError)
     assert error_results([action], caught.value.__cause__)[0]["error"]["code"] == "outcome_unknown"
+
+
+def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_attempts(tmp_path: Path) -> None:
+    path, url = tmp_path / "token", "https://world.example.com"
+    path.write_text(OLD)
+    lookup = CredentialLookup([url], token_file=path)
+    assert [item.token for item in lookup.candidates(url)] == [OLD]
+    path.write_text(NEW)
+    assert [item.token for item in lookup.candidates(url)][-1] == NEW
+    assert [item.token for item in lookup.candidates(url)] == [NEW, OLD, NEW]
