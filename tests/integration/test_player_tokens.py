@@ -154,6 +154,7 @@ async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: P
     async with LocalWorld(tmp_path, *manifests(provider)) as local:
         # A world that has never reached its issuer admits none of its tokens, says so, and still accepts tickets.
         local.start()
+        await local.when(lambda state: state.is_up, "the gateway listens")
         state = await local.when(lambda state: state.access_problems, "the world reports its issuer")
         assert "IssuerUnavailable" in state.access_problems[0]
         assert "None of its tokens is accepted" in state.access_problems[0]
