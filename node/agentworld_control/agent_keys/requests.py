@@ -60,7 +60,7 @@ def build_request(resource: AgentKey, status: Mapping[str, Any]) -> Request:
 def find_duplicates(resources: Sequence[AgentKey]) -> dict[str, Blocked]:
     """Return the state of each AgentKey that yields to another one, by name. ``resources`` are sorted by age.
 
-    A ban takes precedence, because it must not wait until somebody has found the other resource.
+    A ban takes precedence, because it must not wait until an administrator finds the other resource.
     """
     owners: dict[str, str] = {}
     duplicates = {}

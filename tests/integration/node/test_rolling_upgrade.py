@@ -1,6 +1,6 @@
 """Rolling upgrade of validators from a release to the current code, and rollback, under load.
 
-The world then moves to the current code for good, and to each newer protocol version, also under load.
+The world then moves to the current code permanently, and to each newer protocol version, also under load.
 
 The release refuses the current data format, so a rolled-back validator starts with an empty data directory. It also
 needs a new key, because a node that has lost the record of its votes could equivocate with the old one.

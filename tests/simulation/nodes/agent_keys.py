@@ -50,7 +50,7 @@ class KeyChanges:
     async def _replace_own_key(self) -> None:
         old, new = self._holder.agent, self._create_holder()
         payload = rekey_payload(WORLD, AGENT, old_public_key=old.signer.public_key, new_signer=new.agent.signer)
-        # The thief's action may overtake the change and use up its nonce, so each attempt is signed anew.
+        # The thief's action may overtake the change and use up its nonce, so each attempt is signed again.
         while not self._is_current(new):
             self._signed.append(old.act(AGENT_REKEY, payload))
             await self._thief.submit_once(self._signed[-1])
