@@ -1927,10 +1927,10 @@ spec:
                       - rule: self.matches(r'^age1[0-9a-z]{58}$')
                         message: 'is not an age recipient: use the public key that age-keygen prints, which starts with age1'
               restore:
-                description: 'Restore a lost world from its backup in a bucket. The original world must no longer be running.
-                  The World waits while the bucket holds no backup of it. This field is ignored once the world is initialized,
-                  so it can stay in the manifest: applying the same manifest to a new cluster then restores the world. Outside
-                  Kubernetes, use `agentworld restore` instead.'
+                description: 'Resume a lost world from its backup in a bucket. The original world must no longer be running.
+                  This field never changes a running world, so it can stay in the manifest: applying that to a new cluster
+                  then restores the world. Without it, a new World is Stalled if its bucket holds a former world of its name.
+                  Outside Kubernetes, use `agentworld restore`.'
                 type: object
                 properties:
                   from:
@@ -2021,9 +2021,10 @@ spec:
                     minimum: 1
                     maximum: 9007199254740991
                   genesisHash:
-                    description: Expected genesis hash of the world. Set it, because anyone with write access to the bucket
-                      could put another world there. If omitted, an Event reports the hash of the restored world, and nothing
-                      is restored if the bucket holds several.
+                    description: Genesis hash of the world, which selects it from the retained volumes of a deleted World
+                      or from the bucket. Set it, because anyone with write access to the bucket could put another world there.
+                      If omitted, nothing is restored if the bucket holds several worlds. A World that runs another world
+                      is Stalled.
                     type: string
                     maxLength: 64
                     x-kubernetes-validations:
@@ -2035,6 +2036,14 @@ spec:
                       keys.
                     type: boolean
                     default: false
+                  ifMissing:
+                    description: Action if neither retained volumes nor the bucket hold a world of this name. Wait waits for
+                      a backup. Create starts a new world, so that one manifest serves both the first start and a recovery.
+                      The World still waits while the bucket cannot be read, or if genesisHash or height names an existing
+                      world.
+                    type: string
+                    maxLength: 32
+                    enum: [Wait, Create]
               gateway:
                 description: Gateways, the non-voting nodes that serve the HTTP API to agents and tools.
                 type: object
@@ -5573,7 +5582,8 @@ spec:
               deletionPolicy:
                 description: Policy for the volumes, the keys and the genesis, which cannot be recreated, when the World is
                   deleted. Retain keeps them, so that a new World with the same name can resume from them. Delete deletes
-                  them permanently.
+                  them permanently, and lets a new world start beside the former ones in its bucket. Neither policy deletes
+                  a backup.
                 type: string
                 maxLength: 32
                 enum: [Retain, Delete]

@@ -290,13 +290,22 @@ class RestoreSpec:
     #: Height of the last block to restore. Defaults to the latest block. Later blocks are left out permanently, so
     #: spec.storage.objectStore must then use a different prefix than from.
     height: Annotated[int | None, integer(1, 2**53 - 1)] = None
-    #: Expected genesis hash of the world. Set it, because anyone with write access to the bucket could put another
-    #: world there. If omitted, an Event reports the hash of the restored world, and nothing is restored if the bucket
-    #: holds several.
+    #: Genesis hash of the world, which selects it from the retained volumes of a deleted World or from the bucket. Set
+    #: it, because anyone with write access to the bucket could put another world there. If omitted, nothing is
+    #: restored if the bucket holds several worlds. A World that runs another world is Stalled.
     genesis_hash: Annotated[str, content_identifier] = ""
     #: Give all validators new keys if too few of their keys can be restored for a quorum. The World then waits until
     #: the holders of the governance keys have signed the membership directory with the new keys.
     new_keys: bool = False
+    #: Action if neither retained volumes nor the bucket hold a world of this name. Wait waits for a backup. Create
+    #: starts a new world, so that one manifest serves both the first start and a recovery. The World still waits while
+    #: the bucket cannot be read, or if genesisHash or height names an existing world.
+    if_missing: Annotated[str, choice("Wait", "Create"), NoServerDefault()] = "Wait"
+
+    @property
+    def may_create(self) -> bool:
+        """Whether a new world starts if there is none to restore."""
+        return self.if_missing == "Create" and not self.genesis_hash and self.height is None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -728,10 +737,10 @@ class WorldSpec:
     storage: StorageSpec = StorageSpec()
     #: Encrypted backup of the world's keys, which is stored in the bucket of spec.storage.objectStore.
     backup: BackupSpec = dataclasses.field(default_factory=BackupSpec)
-    #: Restore a lost world from its backup in a bucket. The original world must no longer be running. The World waits
-    #: while the bucket holds no backup of it. This field is ignored once the world is initialized, so it can stay in
-    #: the manifest: applying the same manifest to a new cluster then restores the world. Outside Kubernetes, use
-    #: `agentworld restore` instead.
+    #: Resume a lost world from its backup in a bucket. The original world must no longer be running. This field never
+    #: changes a running world, so it can stay in the manifest: applying that to a new cluster then restores the world.
+    #: Without it, a new World is Stalled if its bucket holds a former world of its name. Outside Kubernetes, use
+    #: `agentworld restore`.
     restore: RestoreSpec | None = None
     gateway: GatewaySpec = GatewaySpec()  #: Gateways, the non-voting nodes that serve the HTTP API to agents and tools.
     #: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
@@ -756,7 +765,8 @@ class WorldSpec:
     paused: bool = False  #: Pause reconciliation. The operator changes nothing, and running pods keep running.
     hibernated: bool = False  #: Stop all pods of the world and keep their data.
     #: Policy for the volumes, the keys and the genesis, which cannot be recreated, when the World is deleted. Retain
-    #: keeps them, so that a new World with the same name can resume from them. Delete deletes them permanently.
+    #: keeps them, so that a new World with the same name can resume from them. Delete deletes them permanently,
+    #: and lets a new world start beside the former ones in its bucket. Neither policy deletes a backup.
     deletion_policy: Annotated[str, choice("Retain", "Delete")] = "Retain"
 
     def __post_init__(self) -> None:
