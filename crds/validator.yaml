@@ -1284,8 +1284,8 @@ spec:
                       type: string
                       maxLength: 4096
                 x-kubernetes-validations:
-                - rule: (has(self.maxSize) && (self.maxSize == '' || !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
-                    || (has(self.size) && (self.size == '' || !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                - rule: (has(self.maxSize) && !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
+                    || (has(self.size) && !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
                     || (!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0)
                   message: 'maxSize must not be less than size: increase maxSize or remove it'
                   fieldPath: .maxSize
@@ -1321,7 +1321,7 @@ spec:
                   executes blocks, votes, and may become the leader; this role cannot be added or removed later. With executor,
                   it executes blocks even if it does not vote. With storage, it keeps all blocks instead of only those since
                   its oldest retained snapshot; a node that has only this role executes nothing. With gateway, it accepts
-                  actions even if it does not vote. The other roles have no effect.
+                  actions even if it does not vote. The other roles are deprecated and have no effect, so omit them.
                 type: array
                 maxItems: 8
                 x-kubernetes-list-type: set
@@ -1444,7 +1444,7 @@ spec:
                 type: string
                 maxLength: 253
               lease:
-                description: Unused. The operator does not set this field.
+                description: Deprecated. Never set, because a validator has no heartbeat Lease. Use the Ready condition instead.
                 type: string
                 maxLength: 253
               head:
@@ -1552,7 +1552,7 @@ spec:
         - rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
           message: the name of a Validator must consist of 1 to 63 lower-case letters, digits or '-', and must start and end
             with a letter or digit
-        - rule: (has(self.spec.storage.size) && (self.spec.storage.size == '' || !self.spec.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+        - rule: (has(self.spec.storage.size) && !self.spec.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
             || ((has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
             && c.status == 'True')) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >=
             0)

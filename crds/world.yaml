@@ -154,12 +154,10 @@ spec:
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [name]
                     items:
-                      description: A reference to an image pull Secret in the namespace of this resource.
                       type: object
                       required: [name]
                       properties:
                         name:
-                          description: Name of the Secret.
                           type: string
                           maxLength: 253
                           minLength: 1
@@ -178,8 +176,6 @@ spec:
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [moduleId]
                     items:
-                      description: 'A module that is active from the first block. Its manifest must be stored next to its
-                        code: for the key counter.wasm, under counter.json or, failing that, under manifest.json.'
                       type: object
                       required: [moduleId, version, artifact]
                       properties:
@@ -209,7 +205,6 @@ spec:
                               required: [name, key]
                               properties:
                                 name:
-                                  description: Name of the ConfigMap.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
@@ -242,8 +237,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) == duration('0s') || duration(self) >= duration('100ms') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) == duration(''0s'')
+                        || duration(self) >= duration(''100ms'') && duration(self) <= duration(''24h''))'
                       message: must be between 100ms and 24h, or 0s
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -259,7 +254,6 @@ spec:
                         required: [name, key]
                         properties:
                           name:
-                            description: Name of the ConfigMap.
                             type: string
                             maxLength: 253
                             minLength: 1
@@ -316,7 +310,8 @@ spec:
                     minimum: 1000000
                     maximum: 10000000000
                   parameters:
-                    description: Unused. Named parameters for the kernel and the modules, as integers or strings.
+                    description: Deprecated. Has no effect. Use spec.parameters of a WorldModule instead. An initialized World
+                      must keep the value, because its genesis is immutable.
                     type: object
                     maxProperties: 64
                     additionalProperties:
@@ -452,18 +447,17 @@ spec:
                             cpu: '2'
                             memory: 1Gi
                       env:
-                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
+                        description: Additional environment variables for the node's container, such as HTTPS_PROXY. See `kubectl
+                          explain validator.spec.env`.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -471,20 +465,16 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not start with a digit'
                             value:
-                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                             valueFrom:
-                              description: Source of the value. A change of the referenced entry starts a rolling update.
                               type: object
                               properties:
                                 configMapKeyRef:
-                                  description: Entry of a ConfigMap.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -492,20 +482,16 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 secretKeyRef:
-                                  description: Entry of a Secret.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -513,25 +499,20 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 fieldRef:
-                                  description: Field of the pod.
                                   type: object
                                   required: [fieldPath]
                                   properties:
                                     fieldPath:
-                                      description: Path of the field, such as spec.nodeName.
                                       type: string
                                       maxLength: 400
                                       minLength: 1
                                     apiVersion:
-                                      description: API version of the path.
                                       type: string
                                       maxLength: 32
                                       enum: [v1]
@@ -548,819 +529,601 @@ spec:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
+                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes. See `kubectl explain
+                          validator.spec.tolerations`.
                         type: array
                         maxItems: 32
-                        x-kubernetes-list-type: atomic
                         items:
-                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
-                            taint.
                           type: object
                           properties:
                             key:
-                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
-                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
-                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
+                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod. See `kubectl
+                          explain validator.spec.affinity`.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
-                                    x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
                         description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
-                          the scheduler spreads them across nodes where possible.
+                          the scheduler spreads them across nodes where possible. See `kubectl explain validator.spec.topologySpreadConstraints`.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: A constraint on how matching pods are spread across topology domains, such as nodes
-                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
-                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: Selects the pods that are counted in each domain. The operator adds no selector,
-                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values to compare with. Required for In and NotIn, and must be empty
-                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
-                                        x-kubernetes-list-type: atomic
                                         items:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
-                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
-                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
@@ -1406,139 +1169,108 @@ spec:
                           maxLength: 4096
                       volumes:
                         description: 'Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount
-                          tokens.'
+                          tokens. See `kubectl explain validator.spec.volumes`.'
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An additional volume. Exactly one of configMap, secret, emptyDir and projected must
-                            be set.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the volume. In the pod, it has the prefix extra-.
                               type: string
                               maxLength: 57
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                                 message: 'is not a volume name: use lower-case letters, digits and ''-'''
                             configMap:
-                              description: ConfigMap whose entries become files.
                               type: object
                               required: [name]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 name:
-                                  description: Name of the ConfigMap.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             secret:
-                              description: Secret whose entries become files.
                               type: object
                               required: [secretName]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 secretName:
-                                  description: Name of the Secret.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             emptyDir:
-                              description: Temporary directory that is deleted with the pod.
                               type: object
                               properties:
                                 sizeLimit:
-                                  description: Maximum size of the directory.
                                   type: string
                                   maxLength: 24
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                                     message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             projected:
-                              description: ServiceAccount tokens, for example for workload identity.
                               type: object
                               required: [sources]
                               properties:
                                 sources:
-                                  description: Tokens to mount.
                                   type: array
                                   maxItems: 4
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A file of a projected volume.
                                     type: object
                                     required: [serviceAccountToken]
                                     properties:
                                       serviceAccountToken:
-                                        description: Token of the pod's ServiceAccount, which the kubelet renews.
                                         type: object
                                         required: [audience, path]
                                         properties:
                                           audience:
-                                            description: Intended audience of the token, such as sts.amazonaws.com.
                                             type: string
                                             maxLength: 253
                                           path:
-                                            description: Path of the file, relative to the mount.
                                             type: string
                                             maxLength: 253
                                           expirationSeconds:
-                                            description: Lifetime of a token. Defaults to 3600.
                                             type: integer
                                             format: int32
                                             minimum: 600
@@ -1549,23 +1281,19 @@ spec:
                             message: a volume must set exactly one of configMap, secret, emptyDir and projected; other types
                               are not allowed
                       volumeMounts:
-                        description: Mounts of the additional volumes in the node's container.
+                        description: Mounts of the additional volumes in the node's container. See `kubectl explain validator.spec.volumeMounts`.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [mountPath]
                         items:
-                          description: A mount of an additional volume in the node's container.
                           type: object
                           required: [name, mountPath]
                           properties:
                             name:
-                              description: Name of an item of volumes.
                               type: string
                               maxLength: 57
                             mountPath:
-                              description: Directory at which the volume is mounted. It must not overlap a directory that
-                                the operator mounts.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
@@ -1575,7 +1303,6 @@ spec:
                                 message: 'overlaps /data, /tmp, /etc/agentworld or /var/run/secrets/kubernetes.io, which the
                                   operator mounts: use another directory'
                             readOnly:
-                              description: Mount the volume read-only.
                               type: boolean
                       storage:
                         description: Persistent volume that holds the validator's data.
@@ -1630,8 +1357,8 @@ spec:
                               type: string
                               maxLength: 4096
                         x-kubernetes-validations:
-                        - rule: (has(self.maxSize) && (self.maxSize == '' || !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
-                            || (has(self.size) && (self.size == '' || !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                        - rule: (has(self.maxSize) && !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
+                            || (has(self.size) && !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
                             || (!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0)
                           message: 'maxSize must not be less than size: increase maxSize or remove it'
                           fieldPath: .maxSize
@@ -1663,8 +1390,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('10ms') && duration(self) <= duration('1h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''10ms'')
+                        && duration(self) <= duration(''1h''))'
                       message: must be between 10ms and 1h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -1716,8 +1443,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('0s') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''0s'')
+                        && duration(self) <= duration(''24h''))'
                       message: must be between 0s and 24h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -1748,8 +1475,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('1h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''1h''))'
                       message: must be between 1s and 1h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -1761,34 +1488,35 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('500ms') && duration(self) <= duration('1h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''500ms'')
+                        && duration(self) <= duration(''1h''))'
                       message: must be between 500ms and 1h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 10s
                   retryPeriod:
-                    description: Delay between two attempts to acquire or renew the lease. A duration such as 500ms, 15s,
-                      1m30s or 24h.
+                    description: Delay between two attempts to acquire or renew the lease. After a successful renewal, the
+                      leader waits twice as long if renewDeadline is at least five times retryPeriod. A duration such as 500ms,
+                      15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('100ms') && duration(self) <= duration('1h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''100ms'')
+                        && duration(self) <= duration(''1h''))'
                       message: must be between 100ms and 1h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 2s
                 x-kubernetes-validations:
-                - rule: (has(self.leaseDuration) && (self.leaseDuration == '' || !self.leaseDuration.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || (has(self.renewDeadline) && (self.renewDeadline == '' || !self.renewDeadline.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || (duration(self.leaseDuration) > duration(self.renewDeadline))
+                - rule: (has(self.leaseDuration) && !self.leaseDuration.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) ||
+                    (has(self.renewDeadline) && !self.renewDeadline.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (duration(self.leaseDuration)
+                    > duration(self.renewDeadline))
                   message: leaseDuration must be longer than renewDeadline, so that the leader stops before another node takes
                     over
-                - rule: (has(self.renewDeadline) && (self.renewDeadline == '' || !self.renewDeadline.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || (has(self.retryPeriod) && (self.retryPeriod == '' || !self.retryPeriod.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || ([duration(self.renewDeadline) - duration(self.retryPeriod)].all(d, d + d + d + d + d > duration(self.retryPeriod)))
+                - rule: (has(self.renewDeadline) && !self.renewDeadline.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) ||
+                    (has(self.retryPeriod) && !self.retryPeriod.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || ([duration(self.renewDeadline)
+                    - duration(self.retryPeriod)].all(d, d + d + d + d + d > duration(self.retryPeriod)))
                   message: renewDeadline must be longer than 1.2 times retryPeriod, so that the leader can retry a failed
                     renewal
                 default:
@@ -1800,7 +1528,8 @@ spec:
                 type: object
                 properties:
                   snapshotChunkBytes:
-                    description: Unused. Target size of a snapshot chunk, in bytes.
+                    description: Deprecated. Has no effect, because the keys of the state determine the chunks of a snapshot.
+                      Omit it.
                     type: integer
                     format: int32
                     minimum: 4096
@@ -1880,7 +1609,6 @@ spec:
                         required: [name]
                         properties:
                           name:
-                            description: Name of the Secret, in the namespace of this resource.
                             type: string
                             maxLength: 253
                             minLength: 1
@@ -1935,12 +1663,11 @@ spec:
                 properties:
                   from:
                     description: Bucket that holds the backup. Defaults to spec.storage.objectStore, in which case the restored
-                      world continues to write to the same bucket.
+                      world continues to write to the same bucket. It has the fields of spec.storage.objectStore.
                     type: object
                     required: [bucket]
                     properties:
                       bucket:
-                        description: Name of the bucket.
                         type: string
                         maxLength: 63
                         minLength: 3
@@ -1948,44 +1675,29 @@ spec:
                         - rule: self.matches(r'^[a-z0-9][a-z0-9.-]*[a-z0-9]$')
                           message: 'is not a valid bucket name: use 3 to 63 lower-case letters, digits, ''-'' or ''.'''
                       endpoint:
-                        description: URL of the object store, without a path or credentials. Defaults to the AWS S3 endpoint
-                          of the region.
                         type: string
                         maxLength: 2048
                         x-kubernetes-validations:
                         - rule: self.matches(r'^(?i:https?)://[^/@\s]+/?$')
                           message: must be an http or https URL without a path or credentials
                       region:
-                        description: Region of the bucket. Defaults to the region in the endpoint's host name, or otherwise
-                          to us-east-1.
                         type: string
                         maxLength: 63
                       prefix:
-                        description: Key prefix within the bucket. Each World stores its objects below this prefix, in a directory
-                          named after its worldId.
                         type: string
                         maxLength: 512
                       pathStyle:
-                        description: Use path-style addressing, which puts the bucket name into the URL's path instead of
-                          its host name.
                         type: boolean
                         default: true
                       secretRef:
-                        description: Secret with the credentials for the bucket, under the keys accessKeyId and secretAccessKey.
-                          Nothing is stored without it, unless credentials is WorkloadIdentity. Nodes never use the cloud
-                          identity of their machine.
                         type: object
                         required: [name]
                         properties:
                           name:
-                            description: Name of the Secret, in the namespace of this resource.
                             type: string
                             maxLength: 253
                             minLength: 1
                       credentials:
-                        description: Source of the credentials. Secret, the default, uses secretRef. WorkloadIdentity exchanges
-                          the token in the file AWS_WEB_IDENTITY_TOKEN_FILE for temporary credentials of the role AWS_ROLE_ARN.
-                          EKS sets both variables if the validators' serviceAccountAnnotations name a role.
                         type: string
                         maxLength: 32
                         enum: [Secret, WorkloadIdentity]
@@ -2000,7 +1712,6 @@ spec:
                     required: [name]
                     properties:
                       name:
-                        description: Name of the Secret, in the namespace of this resource.
                         type: string
                         maxLength: 253
                         minLength: 1
@@ -2120,16 +1831,13 @@ spec:
                       fieldPath: .nodePort
                     default: {}
                   template:
-                    description: Template for these pods.
+                    description: Template for these pods. It has the fields of spec.validators.template, except storage.
                     type: object
                     properties:
                       resources:
-                        description: Resource requests and limits of the node's container.
                         type: object
                         properties:
                           requests:
-                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -2143,8 +1851,6 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -2165,18 +1871,15 @@ spec:
                             cpu: '1'
                             memory: 1Gi
                       env:
-                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -2184,20 +1887,16 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not start with a digit'
                             value:
-                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                             valueFrom:
-                              description: Source of the value. A change of the referenced entry starts a rolling update.
                               type: object
                               properties:
                                 configMapKeyRef:
-                                  description: Entry of a ConfigMap.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -2205,20 +1904,16 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 secretKeyRef:
-                                  description: Entry of a Secret.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -2226,25 +1921,20 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 fieldRef:
-                                  description: Field of the pod.
                                   type: object
                                   required: [fieldPath]
                                   properties:
                                     fieldPath:
-                                      description: Path of the field, such as spec.nodeName.
                                       type: string
                                       maxLength: 400
                                       minLength: 1
                                     apiVersion:
-                                      description: API version of the path.
                                       type: string
                                       maxLength: 32
                                       enum: [v1]
@@ -2254,836 +1944,608 @@ spec:
                             message: 'a variable must have exactly one source: set either value, or one of configMapKeyRef,
                               secretKeyRef and fieldRef in valueFrom'
                       nodeSelector:
-                        description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                         type: array
                         maxItems: 32
-                        x-kubernetes-list-type: atomic
                         items:
-                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
-                            taint.
                           type: object
                           properties:
                             key:
-                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
-                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
-                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
-                                    x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
-                          the scheduler spreads them across nodes where possible.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: A constraint on how matching pods are spread across topology domains, such as nodes
-                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
-                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: Selects the pods that are counted in each domain. The operator adds no selector,
-                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values to compare with. Required for In and NotIn, and must be empty
-                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
-                                        x-kubernetes-list-type: atomic
                                         items:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
-                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
-                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                       priorityClassName:
-                        description: Name of the PriorityClass of the pod.
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
-                          are reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3094,8 +2556,6 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is
-                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3106,8 +2566,6 @@ spec:
                           type: string
                           maxLength: 4096
                       serviceAccountAnnotations:
-                        description: Annotations for the pod's ServiceAccount, such as eks.amazonaws.com/role-arn. A change
-                          replaces the pod.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3118,140 +2576,107 @@ spec:
                           type: string
                           maxLength: 4096
                       volumes:
-                        description: 'Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount
-                          tokens.'
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An additional volume. Exactly one of configMap, secret, emptyDir and projected must
-                            be set.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the volume. In the pod, it has the prefix extra-.
                               type: string
                               maxLength: 57
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                                 message: 'is not a volume name: use lower-case letters, digits and ''-'''
                             configMap:
-                              description: ConfigMap whose entries become files.
                               type: object
                               required: [name]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 name:
-                                  description: Name of the ConfigMap.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             secret:
-                              description: Secret whose entries become files.
                               type: object
                               required: [secretName]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 secretName:
-                                  description: Name of the Secret.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             emptyDir:
-                              description: Temporary directory that is deleted with the pod.
                               type: object
                               properties:
                                 sizeLimit:
-                                  description: Maximum size of the directory.
                                   type: string
                                   maxLength: 24
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                                     message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             projected:
-                              description: ServiceAccount tokens, for example for workload identity.
                               type: object
                               required: [sources]
                               properties:
                                 sources:
-                                  description: Tokens to mount.
                                   type: array
                                   maxItems: 4
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A file of a projected volume.
                                     type: object
                                     required: [serviceAccountToken]
                                     properties:
                                       serviceAccountToken:
-                                        description: Token of the pod's ServiceAccount, which the kubelet renews.
                                         type: object
                                         required: [audience, path]
                                         properties:
                                           audience:
-                                            description: Intended audience of the token, such as sts.amazonaws.com.
                                             type: string
                                             maxLength: 253
                                           path:
-                                            description: Path of the file, relative to the mount.
                                             type: string
                                             maxLength: 253
                                           expirationSeconds:
-                                            description: Lifetime of a token. Defaults to 3600.
                                             type: integer
                                             format: int32
                                             minimum: 600
@@ -3262,23 +2687,18 @@ spec:
                             message: a volume must set exactly one of configMap, secret, emptyDir and projected; other types
                               are not allowed
                       volumeMounts:
-                        description: Mounts of the additional volumes in the node's container.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [mountPath]
                         items:
-                          description: A mount of an additional volume in the node's container.
                           type: object
                           required: [name, mountPath]
                           properties:
                             name:
-                              description: Name of an item of volumes.
                               type: string
                               maxLength: 57
                             mountPath:
-                              description: Directory at which the volume is mounted. It must not overlap a directory that
-                                the operator mounts.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
@@ -3288,7 +2708,6 @@ spec:
                                 message: 'overlaps /data, /tmp, /etc/agentworld or /var/run/secrets/kubernetes.io, which the
                                   operator mounts: use another directory'
                             readOnly:
-                              description: Mount the volume read-only.
                               type: boolean
                     x-kubernetes-validations:
                     - rule: '!has(self.volumeMounts) || self.volumeMounts.all(m, has(self.volumes) && self.volumes.exists(v,
@@ -3299,102 +2718,77 @@ spec:
                     description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
                       controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
                       an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
+                      See `kubectl explain networkpolicy.spec.ingress.from`.
                     type: array
                     maxItems: 32
-                    x-kubernetes-list-type: atomic
                     items:
-                      description: A set of clients, written as in the `from` list of a NetworkPolicy.
                       type: object
                       properties:
                         namespaceSelector:
-                          description: Selects namespaces by label. Without podSelector, all their pods are admitted. {} selects
-                            all namespaces.
                           type: object
                           properties:
                             matchLabels:
-                              description: Labels that an object must have, with exactly these values.
                               type: object
                               maxProperties: 32
                               additionalProperties:
                                 type: string
                                 maxLength: 63
                             matchExpressions:
-                              description: Label requirements, all of which must be met.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
-                                description: A requirement on the value or the presence of one label.
                                 type: object
                                 required: [key, operator]
                                 properties:
                                   key:
-                                    description: Label key that the requirement applies to.
                                     type: string
                                     maxLength: 316
                                     minLength: 1
                                   operator:
-                                    description: Relationship between the label and the values.
                                     type: string
                                     maxLength: 32
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
-                                    description: Values to compare with. Required for In and NotIn, and must be empty for
-                                      Exists and DoesNotExist.
                                     type: array
                                     maxItems: 32
-                                    x-kubernetes-list-type: atomic
                                     items:
                                       type: string
                                       maxLength: 63
                         podSelector:
-                          description: Selects pods by label. Without namespaceSelector, only the World's namespace is searched.
-                            {} selects all pods.
                           type: object
                           properties:
                             matchLabels:
-                              description: Labels that an object must have, with exactly these values.
                               type: object
                               maxProperties: 32
                               additionalProperties:
                                 type: string
                                 maxLength: 63
                             matchExpressions:
-                              description: Label requirements, all of which must be met.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
-                                description: A requirement on the value or the presence of one label.
                                 type: object
                                 required: [key, operator]
                                 properties:
                                   key:
-                                    description: Label key that the requirement applies to.
                                     type: string
                                     maxLength: 316
                                     minLength: 1
                                   operator:
-                                    description: Relationship between the label and the values.
                                     type: string
                                     maxLength: 32
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
-                                    description: Values to compare with. Required for In and NotIn, and must be empty for
-                                      Exists and DoesNotExist.
                                     type: array
                                     maxItems: 32
-                                    x-kubernetes-list-type: atomic
                                     items:
                                       type: string
                                       maxLength: 63
                         ipBlock:
-                          description: Selects clients outside the cluster by their address.
                           type: object
                           required: [cidr]
                           properties:
                             cidr:
-                              description: Range of addresses in CIDR notation, such as 203.0.113.0/24.
                               type: string
                               maxLength: 43
                               x-kubernetes-validations:
@@ -3402,7 +2796,6 @@ spec:
                                 message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
                                   or 2001:db8::/32'
                             except:
-                              description: Ranges within cidr that are excluded.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: set
@@ -3475,7 +2868,6 @@ spec:
                         required: [name]
                         properties:
                           name:
-                            description: Name of the Secret, in the namespace of this resource.
                             type: string
                             maxLength: 253
                             minLength: 1
@@ -3499,7 +2891,6 @@ spec:
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: A named bearer token, and the role of the clients that present it.
                           type: object
                           required: [name, role]
                           properties:
@@ -3526,7 +2917,6 @@ spec:
                               required: [name]
                               properties:
                                 name:
-                                  description: Name of the Secret, in the namespace of this resource.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
@@ -3554,9 +2944,8 @@ spec:
                               minLength: 2
                               maxLength: 32
                               x-kubernetes-validations:
-                              - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                                  || (duration(self) == duration('0s') || duration(self) >= duration('1s') && duration(self)
-                                  <= duration('8760h'))
+                              - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) == duration(''0s'')
+                                  || duration(self) >= duration(''1s'') && duration(self) <= duration(''8760h''))'
                                 message: must be between 1s and 8760h, or 0s
                               - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                                 message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s
@@ -3656,7 +3045,6 @@ spec:
                             required: [name]
                             properties:
                               name:
-                                description: Name of the Secret, in the namespace of this resource.
                                 type: string
                                 maxLength: 253
                                 minLength: 1
@@ -3671,10 +3059,8 @@ spec:
                           of the World.
                         type: array
                         maxItems: 16
-                        x-kubernetes-list-type: atomic
                         minItems: 1
                         items:
-                          description: A Gateway of the Kubernetes Gateway API, or one of its listeners.
                           type: object
                           required: [name]
                           properties:
@@ -3745,32 +3131,28 @@ spec:
                     default: 0
                   service:
                     description: Service that exposes these pods. With the type NodePort or LoadBalancer, it also exposes
-                      the peer port, so that observers outside the cluster can follow the world.
+                      the peer port, so that observers outside the cluster can follow the world. It has the fields of spec.gateway.service,
+                      and peerPort.
                     type: object
                     properties:
                       type:
-                        description: Type of the Service.
                         type: string
                         maxLength: 32
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
                       port:
-                        description: HTTP port of the Service.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65535
                         default: 8080
                       annotations:
-                        description: Annotations to add to the Service.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 4096
                       loadBalancerSourceRanges:
-                        description: Address ranges, such as 203.0.113.0/24, from which the load balancer accepts connections.
-                          Requires the type LoadBalancer. If omitted, it accepts connections from everywhere.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: set
@@ -3782,21 +3164,15 @@ spec:
                             message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32 or
                               2001:db8::/32'
                       externalTrafficPolicy:
-                        description: Routing of connections from outside the cluster. Local preserves the client's address,
-                          which limits per address and an ipBlock in networkPolicyPeers need. Requires the type NodePort or
-                          LoadBalancer. Defaults to Cluster.
                         type: string
                         maxLength: 32
                         enum: [Cluster, Local]
                       nodePort:
-                        description: Port on the Kubernetes nodes that leads to the HTTP port, usually from 30000 to 32767.
-                          Requires the type NodePort or LoadBalancer. If omitted, Kubernetes chooses one.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65535
                       peerPort:
-                        description: Port of the Service for peer-to-peer connections from other nodes. Must differ from port.
                         type: integer
                         format: int32
                         minimum: 1
@@ -3819,16 +3195,13 @@ spec:
                       fieldPath: .peerPort
                     default: {}
                   template:
-                    description: Template for these pods.
+                    description: Template for these pods. It has the fields of spec.validators.template, except storage.
                     type: object
                     properties:
                       resources:
-                        description: Resource requests and limits of the node's container.
                         type: object
                         properties:
                           requests:
-                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -3842,8 +3215,6 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -3864,18 +3235,15 @@ spec:
                             cpu: '1'
                             memory: 1Gi
                       env:
-                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -3883,20 +3251,16 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not start with a digit'
                             value:
-                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                             valueFrom:
-                              description: Source of the value. A change of the referenced entry starts a rolling update.
                               type: object
                               properties:
                                 configMapKeyRef:
-                                  description: Entry of a ConfigMap.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -3904,20 +3268,16 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 secretKeyRef:
-                                  description: Entry of a Secret.
                                   type: object
                                   required: [name, key]
                                   properties:
                                     name:
-                                      description: Name of the object, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -3925,25 +3285,20 @@ spec:
                                         message: 'is not a Secret or ConfigMap name: use lower-case letters, digits, ''-''
                                           and ''.'''
                                     key:
-                                      description: Key of the entry.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
                                     optional:
-                                      description: Start the pod even if the object or the entry does not exist.
                                       type: boolean
                                 fieldRef:
-                                  description: Field of the pod.
                                   type: object
                                   required: [fieldPath]
                                   properties:
                                     fieldPath:
-                                      description: Path of the field, such as spec.nodeName.
                                       type: string
                                       maxLength: 400
                                       minLength: 1
                                     apiVersion:
-                                      description: API version of the path.
                                       type: string
                                       maxLength: 32
                                       enum: [v1]
@@ -3953,836 +3308,608 @@ spec:
                             message: 'a variable must have exactly one source: set either value, or one of configMapKeyRef,
                               secretKeyRef and fieldRef in valueFrom'
                       nodeSelector:
-                        description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                         type: array
                         maxItems: 32
-                        x-kubernetes-list-type: atomic
                         items:
-                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
-                            taint.
                           type: object
                           properties:
                             key:
-                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
-                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
-                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
-                                    x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
-                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
-                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                        or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Label keys for which the selected pods must have the same values as this
-                                        pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Label keys for which the selected pods must have different values than
-                                        this pod.
                                       type: array
                                       maxItems: 16
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
-                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
-                                      x-kubernetes-list-type: atomic
                                       items:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
-                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values to compare with. Required for In and NotIn, and must be
-                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
-                                                x-kubernetes-list-type: atomic
                                                 items:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
-                                x-kubernetes-list-type: atomic
                                 items:
-                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
-                                            or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Label keys for which the selected pods must have the same values as
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Label keys for which the selected pods must have different values than
-                                            this pod.
                                           type: array
                                           maxItems: 16
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces in which pods are selected. Defaults to the namespace of
-                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
-                                          x-kubernetes-list-type: atomic
                                           items:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
-                                              x-kubernetes-list-type: atomic
                                               items:
-                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values to compare with. Required for In and NotIn, and must
-                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
-                                                    x-kubernetes-list-type: atomic
                                                     items:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
-                          the scheduler spreads them across nodes where possible.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: A constraint on how matching pods are spread across topology domains, such as nodes
-                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
-                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: Selects the pods that are counted in each domain. The operator adds no selector,
-                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values to compare with. Required for In and NotIn, and must be empty
-                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
-                                        x-kubernetes-list-type: atomic
                                         items:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
-                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
-                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                       priorityClassName:
-                        description: Name of the PriorityClass of the pod.
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: Additional labels for the pod and its helper pods. The prefixes agentworld.dev/ and app.kubernetes.io/
-                          are reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -4793,8 +3920,6 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: Additional annotations for the pod and its helper pods. The prefix agentworld.dev/ is
-                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -4805,8 +3930,6 @@ spec:
                           type: string
                           maxLength: 4096
                       serviceAccountAnnotations:
-                        description: Annotations for the pod's ServiceAccount, such as eks.amazonaws.com/role-arn. A change
-                          replaces the pod.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -4817,140 +3940,107 @@ spec:
                           type: string
                           maxLength: 4096
                       volumes:
-                        description: 'Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount
-                          tokens.'
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An additional volume. Exactly one of configMap, secret, emptyDir and projected must
-                            be set.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the volume. In the pod, it has the prefix extra-.
                               type: string
                               maxLength: 57
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                                 message: 'is not a volume name: use lower-case letters, digits and ''-'''
                             configMap:
-                              description: ConfigMap whose entries become files.
                               type: object
                               required: [name]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 name:
-                                  description: Name of the ConfigMap.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             secret:
-                              description: Secret whose entries become files.
                               type: object
                               required: [secretName]
                               properties:
                                 items:
-                                  description: Entries to mount. Defaults to all entries.
                                   type: array
                                   maxItems: 32
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: An entry to mount, and its file name.
                                     type: object
                                     required: [key, path]
                                     properties:
                                       key:
-                                        description: Key of the entry.
                                         type: string
                                         maxLength: 253
                                       path:
-                                        description: Path of the file, relative to the mount.
                                         type: string
                                         maxLength: 253
                                 defaultMode:
-                                  description: Permission bits of the files.
                                   type: integer
                                   format: int32
                                   minimum: 0
                                   maximum: 511
                                 optional:
-                                  description: Start the pod even if the object or an entry does not exist.
                                   type: boolean
                                 secretName:
-                                  description: Name of the Secret.
                                   type: string
                                   maxLength: 253
                                   minLength: 1
                             emptyDir:
-                              description: Temporary directory that is deleted with the pod.
                               type: object
                               properties:
                                 sizeLimit:
-                                  description: Maximum size of the directory.
                                   type: string
                                   maxLength: 24
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                                     message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             projected:
-                              description: ServiceAccount tokens, for example for workload identity.
                               type: object
                               required: [sources]
                               properties:
                                 sources:
-                                  description: Tokens to mount.
                                   type: array
                                   maxItems: 4
-                                  x-kubernetes-list-type: atomic
                                   items:
-                                    description: A file of a projected volume.
                                     type: object
                                     required: [serviceAccountToken]
                                     properties:
                                       serviceAccountToken:
-                                        description: Token of the pod's ServiceAccount, which the kubelet renews.
                                         type: object
                                         required: [audience, path]
                                         properties:
                                           audience:
-                                            description: Intended audience of the token, such as sts.amazonaws.com.
                                             type: string
                                             maxLength: 253
                                           path:
-                                            description: Path of the file, relative to the mount.
                                             type: string
                                             maxLength: 253
                                           expirationSeconds:
-                                            description: Lifetime of a token. Defaults to 3600.
                                             type: integer
                                             format: int32
                                             minimum: 600
@@ -4961,23 +4051,18 @@ spec:
                             message: a volume must set exactly one of configMap, secret, emptyDir and projected; other types
                               are not allowed
                       volumeMounts:
-                        description: Mounts of the additional volumes in the node's container.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [mountPath]
                         items:
-                          description: A mount of an additional volume in the node's container.
                           type: object
                           required: [name, mountPath]
                           properties:
                             name:
-                              description: Name of an item of volumes.
                               type: string
                               maxLength: 57
                             mountPath:
-                              description: Directory at which the volume is mounted. It must not overlap a directory that
-                                the operator mounts.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
@@ -4987,7 +4072,6 @@ spec:
                                 message: 'overlaps /data, /tmp, /etc/agentworld or /var/run/secrets/kubernetes.io, which the
                                   operator mounts: use another directory'
                             readOnly:
-                              description: Mount the volume read-only.
                               type: boolean
                     x-kubernetes-validations:
                     - rule: '!has(self.volumeMounts) || self.volumeMounts.all(m, has(self.volumes) && self.volumes.exists(v,
@@ -4998,102 +4082,77 @@ spec:
                     description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
                       controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
                       an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
+                      See `kubectl explain networkpolicy.spec.ingress.from`.
                     type: array
                     maxItems: 32
-                    x-kubernetes-list-type: atomic
                     items:
-                      description: A set of clients, written as in the `from` list of a NetworkPolicy.
                       type: object
                       properties:
                         namespaceSelector:
-                          description: Selects namespaces by label. Without podSelector, all their pods are admitted. {} selects
-                            all namespaces.
                           type: object
                           properties:
                             matchLabels:
-                              description: Labels that an object must have, with exactly these values.
                               type: object
                               maxProperties: 32
                               additionalProperties:
                                 type: string
                                 maxLength: 63
                             matchExpressions:
-                              description: Label requirements, all of which must be met.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
-                                description: A requirement on the value or the presence of one label.
                                 type: object
                                 required: [key, operator]
                                 properties:
                                   key:
-                                    description: Label key that the requirement applies to.
                                     type: string
                                     maxLength: 316
                                     minLength: 1
                                   operator:
-                                    description: Relationship between the label and the values.
                                     type: string
                                     maxLength: 32
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
-                                    description: Values to compare with. Required for In and NotIn, and must be empty for
-                                      Exists and DoesNotExist.
                                     type: array
                                     maxItems: 32
-                                    x-kubernetes-list-type: atomic
                                     items:
                                       type: string
                                       maxLength: 63
                         podSelector:
-                          description: Selects pods by label. Without namespaceSelector, only the World's namespace is searched.
-                            {} selects all pods.
                           type: object
                           properties:
                             matchLabels:
-                              description: Labels that an object must have, with exactly these values.
                               type: object
                               maxProperties: 32
                               additionalProperties:
                                 type: string
                                 maxLength: 63
                             matchExpressions:
-                              description: Label requirements, all of which must be met.
                               type: array
                               maxItems: 16
-                              x-kubernetes-list-type: atomic
                               items:
-                                description: A requirement on the value or the presence of one label.
                                 type: object
                                 required: [key, operator]
                                 properties:
                                   key:
-                                    description: Label key that the requirement applies to.
                                     type: string
                                     maxLength: 316
                                     minLength: 1
                                   operator:
-                                    description: Relationship between the label and the values.
                                     type: string
                                     maxLength: 32
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
-                                    description: Values to compare with. Required for In and NotIn, and must be empty for
-                                      Exists and DoesNotExist.
                                     type: array
                                     maxItems: 32
-                                    x-kubernetes-list-type: atomic
                                     items:
                                       type: string
                                       maxLength: 63
                         ipBlock:
-                          description: Selects clients outside the cluster by their address.
                           type: object
                           required: [cidr]
                           properties:
                             cidr:
-                              description: Range of addresses in CIDR notation, such as 203.0.113.0/24.
                               type: string
                               maxLength: 43
                               x-kubernetes-validations:
@@ -5101,7 +4160,6 @@ spec:
                                 message: 'is not an address range: use CIDR notation, such as 203.0.113.0/24, 203.0.113.7/32
                                   or 2001:db8::/32'
                             except:
-                              description: Ranges within cidr that are excluded.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: set
@@ -5134,7 +4192,6 @@ spec:
                         required: [name]
                         properties:
                           name:
-                            description: Name of the ConfigMap, in the namespace of the World.
                             type: string
                             maxLength: 253
                             minLength: 1
@@ -5168,8 +4225,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''24h''))'
                       message: must be between 1s and 24h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5225,8 +4282,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''24h''))'
                       message: must be between 1s and 24h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5238,14 +4295,15 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''24h''))'
                       message: must be between 1s and 24h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
                   autoRevokeMissingKeys:
-                    description: Unused. A node always adopts a revocation that is validly signed, regardless of this setting.
+                    description: Deprecated. Has no effect, because a node always adopts a revocation that is validly signed.
+                      Omit it.
                     type: boolean
                     default: true
                   alerts:
@@ -5276,8 +4334,8 @@ spec:
                         minLength: 2
                         maxLength: 32
                         x-kubernetes-validations:
-                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                            || (duration(self) >= duration('0s') && duration(self) <= duration('24h'))
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''0s'')
+                            && duration(self) <= duration(''24h''))'
                           message: must be between 0s and 24h
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5311,8 +4369,8 @@ spec:
                         minLength: 2
                         maxLength: 32
                         x-kubernetes-validations:
-                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                            || (duration(self) >= duration('100ms') && duration(self) <= duration('1h'))
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''100ms'')
+                            && duration(self) <= duration(''1h''))'
                           message: must be between 100ms and 1h
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5324,8 +4382,8 @@ spec:
                         minLength: 2
                         maxLength: 32
                         x-kubernetes-validations:
-                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                            || (duration(self) >= duration('100ms') && duration(self) <= duration('24h'))
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''100ms'')
+                            && duration(self) <= duration(''24h''))'
                           message: must be between 100ms and 24h
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5337,8 +4395,8 @@ spec:
                         minLength: 2
                         maxLength: 32
                         x-kubernetes-validations:
-                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                            || (duration(self) >= duration('1s') && duration(self) <= duration('5m'))
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                            && duration(self) <= duration(''5m''))'
                           message: must be between 1s and 5m
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5347,10 +4405,7 @@ spec:
                           alerts to its log.
                         type: array
                         maxItems: 16
-                        x-kubernetes-list-type: atomic
                         items:
-                          description: A destination for alerts. Exactly one of log, event, webhook and alertmanager must
-                            be set.
                           type: object
                           properties:
                             log:
@@ -5381,7 +4436,6 @@ spec:
                                   required: [name]
                                   properties:
                                     name:
-                                      description: Name of the Secret, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
@@ -5414,7 +4468,6 @@ spec:
                                   required: [name]
                                   properties:
                                     name:
-                                      description: Name of the Secret, in the namespace of this resource.
                                       type: string
                                       maxLength: 253
                                       minLength: 1
@@ -5431,9 +4484,9 @@ spec:
                               == 1'
                             message: 'a sink must set exactly one of `log: {}`, `event: {}`, webhook and alertmanager'
                     x-kubernetes-validations:
-                    - rule: (has(self.backoff) && (self.backoff == '' || !self.backoff.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                        || (has(self.maxBackoff) && (self.maxBackoff == '' || !self.maxBackoff.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                        || (duration(self.backoff) <= duration(self.maxBackoff))
+                    - rule: (has(self.backoff) && !self.backoff.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (has(self.maxBackoff)
+                        && !self.maxBackoff.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (duration(self.backoff) <=
+                        duration(self.maxBackoff))
                       message: backoff must not be longer than maxBackoff
                     default:
                       maxPending: 256
@@ -5452,8 +4505,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''24h''))'
                       message: must be between 1s and 24h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -5602,89 +4655,71 @@ spec:
               fieldPath: .network.peers
           status:
             description: Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost.
+              The page Custom resources of the manual describes the nested fields.
             type: object
             properties:
               observedGeneration:
                 description: The metadata.generation of the resource that this status describes.
                 type: integer
                 format: int64
-                minimum: 0
-                maximum: 9007199254740991
               conditions:
                 description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
                   Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
-                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, RulesFailing and SecretsExposed.'
+                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, RulesFailing and SecretsExposed.
+                  See `kubectl explain validator.status.conditions`.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One aspect of the current state of this resource.
                   type: object
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
-                      description: Type of the condition, such as Ready.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     status:
-                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                       maxLength: 32
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
-                      description: The metadata.generation of the resource for which the condition was evaluated.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     lastTransitionTime:
-                      description: Time at which the condition last changed its status.
                       type: string
                       maxLength: 40
                       format: date-time
                     reason:
-                      description: Stable, machine-readable reason for the status, in CamelCase.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     message:
-                      description: Human-readable explanation of the status, with the steps to take if there is a problem.
                       type: string
                       maxLength: 4096
               waits:
                 description: Operations in progress that are expected to finish without intervention, each with its deadline.
                 type: array
-                maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [id]
                 items:
-                  description: An operation that the World is waiting for, and that is expected to finish without intervention.
                   type: object
                   required: [id, condition, deadline]
                   properties:
                     id:
-                      description: Identifier of the operation. It changes when the operation makes progress, which restarts
-                        the deadline.
                       type: string
-                      maxLength: 63
-                      minLength: 1
                     condition:
-                      description: Type of the condition that reports the operation.
                       type: string
-                      maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     deadline:
-                      description: Time after which the Degraded condition reports the operation, with the reason ProgressDeadlineExceeded.
                       type: string
-                      maxLength: 40
                       format: date-time
               phase:
                 description: 'One-word summary of the conditions, for display: Pending, Starting, Ready, Progressing, Degraded,
                   QuorumLost, Paused, Hibernated or Invalid. Use the conditions in scripts.'
                 type: string
-                maxLength: 32
               genesisHash:
                 description: BLAKE3 hash of the genesis, the signed first document that identifies the world. It is set once.
                 type: string
@@ -5695,236 +4730,141 @@ spec:
                 type: object
                 properties:
                   height:
-                    description: Height of the block.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   blockHash:
-                    description: BLAKE3 hash of the block.
                     type: string
-                    maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   stateRoot:
-                    description: Root hash of the world's state after the block.
                     type: string
-                    maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   time:
-                    description: Timestamp of the block.
                     type: string
-                    maxLength: 40
                     format: date-time
                   term:
-                    description: Leader term in which the block was proposed. See status.sequencer.term.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   signers:
-                    description: Number of validators that signed the block's commit certificate.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
               sequencer:
                 description: Current leader, which is the validator that orders actions, according to its Lease. Not set in
                   a shared world, where the validators take turns.
                 type: object
                 properties:
                   holder:
-                    description: Id of the validator that holds the Lease and is therefore the leader. Empty while there is
-                      no leader.
                     type: string
-                    maxLength: 253
                   term:
-                    description: Term of the leader. It increases with each change of leader, which lets nodes reject a previous
-                      leader.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   lease:
-                    description: Name of the Lease that is used for leader election.
                     type: string
-                    maxLength: 253
               validators:
                 description: Number, readiness and fault tolerance of the validators.
                 type: object
                 properties:
                   desired:
-                    description: Number of voting validators that the world should have, including manually created ones.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   ready:
-                    description: Number of voting validators that are ready.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   inSync:
-                    description: Number of voting validators that are in sync with the latest block.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   quorum:
-                    description: Total voting weight that is required to commit a block.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   tolerates:
-                    description: Number of validators that can fail without stopping block production. It follows from the
-                      voting weights and the fault model, and does not decrease while validators are down.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   summary:
-                    description: Ready and desired validators in short form, such as 3/4.
                     type: string
-                    maxLength: 16
                   votes:
-                    description: Available and total voting weight of all parties, such as 3/4. Set only in a shared world,
-                      where quorum and tolerates also cover all parties, and the other fields cover only this party.
                     type: string
-                    maxLength: 48
               card:
                 description: Signed card of this party, with its public keys and addresses. It contains no secrets; send it
                   to the other parties. Set only with spec.join.
                 type: string
-                maxLength: 131072
               parties:
                 description: Parties of the shared world. Set only with spec.join.
                 type: array
-                maxItems: 256
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
-                  description: One party of a shared world, as observed by the nodes that this World resource runs.
                   type: object
                   required: [name]
                   properties:
                     name:
-                      description: Name of the party.
                       type: string
-                      maxLength: 63
-                      minLength: 1
                     members:
-                      description: Ids of the party's validators.
                       type: array
-                      maxItems: 256
                       x-kubernetes-list-type: set
                       items:
                         type: string
-                        maxLength: 63
                     weight:
-                      description: Total voting weight of the party's validators.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     present:
-                      description: Voting weight of the party's validators that can currently vote.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     height:
-                      description: Highest block that any of the party's validators is known to have.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
               selector:
                 description: Label selector of the validator pods, for the scale subresource.
                 type: string
-                maxLength: 1024
               directory:
                 description: Active membership directory, which is the signed list of validators and their keys.
                 type: object
                 properties:
                   epoch:
-                    description: Epoch of the directory. Each change of members or keys increases it by one.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   hash:
-                    description: BLAKE3 hash of the directory.
                     type: string
-                    maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   appliedBy:
-                    description: Number of nodes, including gateways and observers, that have activated this directory.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
               revocations:
                 description: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
                 type: array
-                maxItems: 1024
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [keyId]
                 items:
-                  description: A revoked key, and how far its revocation has spread to the nodes.
                   type: object
                   required: [keyId]
                   properties:
                     keyId:
-                      description: Id of the revoked key.
                       type: string
-                      maxLength: 32
                       pattern: ^[0-9a-f]{32}$
                     reason:
-                      description: Reason that was given for the revocation.
                       type: string
-                      maxLength: 256
                     revokedAt:
-                      description: Time at which the key was revoked.
                       type: string
-                      maxLength: 40
                       format: date-time
                     statement:
-                      description: BLAKE3 hash of the revocation statement, excluding its signatures.
                       type: string
-                      maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     appliedBy:
-                      description: Number of nodes, including gateways and observers, that have confirmed that they reject
-                        the key.
                       type: integer
                       format: int32
-                      minimum: 0
-                      maximum: 1000000
                     pendingNodes:
-                      description: Nodes that have not confirmed the revocation yet. Suspended and leaving validators are
-                        not listed.
                       type: array
-                      maxItems: 256
                       x-kubernetes-list-type: set
                       items:
                         type: string
-                        maxLength: 63
               revokedKeys:
                 description: Total number of revoked keys.
                 type: integer
                 format: int32
-                minimum: 0
-                maximum: 1000000
               undeclaredModules:
                 description: Ids of the active modules that neither a WorldModule nor the genesis declares. At most 64 are
                   listed.
                 type: array
-                maxItems: 64
-                x-kubernetes-list-type: atomic
                 items:
                   type: string
-                  maxLength: 256
               reconcile:
                 description: Result of the latest revocation reconciliation, which compares the validators' lists of revoked
                   keys. Its times are updated only when another part of the status changes; `agentworld revocations status`
@@ -5932,441 +4872,248 @@ spec:
                 type: object
                 properties:
                   lastCheckpointTime:
-                    description: Time of the latest checkpoint, in which a node sends its peers a checksum of the revoked
-                      keys that it knows.
                     type: string
-                    maxLength: 40
                     format: date-time
                   lastReconcileTime:
-                    description: Time of the latest comparison. One elected validator runs it, every spec.revocation.reconcileInterval.
                     type: string
-                    maxLength: 40
                     format: date-time
                   nextReconcileTime:
-                    description: Time at which the next comparison is due.
                     type: string
-                    maxLength: 40
                     format: date-time
                   drained:
-                    description: Number of validators whose checksums were compared, which is the sum of inSync and diverged.
-                      Validators that did not respond are not counted.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   inSync:
-                    description: Number of validators that knew the same revoked keys as the validator that ran the comparison,
-                      including that validator itself.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   diverged:
-                    description: Number of validators that knew a different set of revoked keys.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   merged:
-                    description: Number of revocations that the comparing validator adopted from the others.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   rejected:
-                    description: Number of validators for which a checkpoint failed signature verification, which suggests
-                      impersonation.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
               replay:
                 description: Alert delivery counters and dead letter replay schedule of each validator that has ever raised
                   an alert. A dead letter is an alert that could not be delivered, and a replay sends it again. An alert is
                   counted once per sink. An unreachable validator keeps its last known entry.
                 type: array
-                maxItems: 256
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [targetNode]
                 items:
-                  description: The alert counters of one validator, and the replay schedule of its dead letters.
                   type: object
                   required: [targetNode]
                   properties:
                     targetNode:
-                      description: Name of the Validator that this entry describes.
                       type: string
-                      maxLength: 63
-                      minLength: 1
                     lastReplayTime:
-                      description: Time at which the validator's dead letters were last replayed.
                       type: string
-                      maxLength: 40
                       format: date-time
                     nextReplayTime:
-                      description: Time at which the next replay is due, which is lastReplayTime plus spec.replay.interval.
-                        Not set before the first replay, while there are no dead letters, or while spec.replay.suspend is
-                        true.
                       type: string
-                      maxLength: 40
                       format: date-time
                     preferCapacityEvicted:
-                      description: Whether the next replay starts with a dead letter that was evicted from a full queue, instead
-                        of a dead letter that exhausted its delivery attempts. See spec.replay.maxRetryLimitExceededStreak.
                       type: boolean
                     deadLetters:
-                      description: Number of dead letters that the validator currently holds.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     pending:
-                      description: Number of alerts that are queued for delivery.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     delivered:
-                      description: Number of alerts that were delivered.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     dropped:
-                      description: Number of dead letters that were deleted without being delivered.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     suppressed:
-                      description: Number of repeated alerts that were suppressed and counted in a later alert. See spec.revocation.alerts.suppressWindow.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     replayedTotal:
-                      description: Total number of dead letters that have been replayed.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     holder:
-                      description: 'Holder of the Lease that coordinates this validator''s replays: the operator, or the validator
-                        itself while it runs a replay on its own schedule. Not set while the Lease is free.'
                       type: string
-                      maxLength: 253
                     decision:
-                      description: Latest adjustment of the replay settings, and the reason for it. Set only with spec.replay.adaptive.
                       type: string
-                      maxLength: 1024
               deadLetters:
                 description: Number of dead letters on all validators. A dead letter is an alert that could not be delivered.
                 type: integer
                 format: int64
-                minimum: 0
-                maximum: 9007199254740991
               alerts:
                 description: Summary of the alerts of all validators.
                 type: object
                 properties:
                   lastEmitted:
-                    description: Time at which an alert was last raised, for each combination of node and code.
                     type: array
-                    maxItems: 512
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [node, code]
                     items:
-                      description: The latest alert with one combination of node and code.
                       type: object
                       required: [node, code, time]
                       properties:
                         node:
-                          description: Id of the node that the alert is about.
                           type: string
-                          maxLength: 63
-                          minLength: 1
                         code:
-                          description: Code that identifies the kind of alert.
                           type: string
-                          maxLength: 64
-                          minLength: 1
                         time:
-                          description: Time at which the alert was last raised.
                           type: string
-                          maxLength: 40
                           format: date-time
                   suppressed:
-                    description: Number of repeated alerts that were suppressed and counted in a later alert. See spec.revocation.alerts.suppressWindow.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   counters:
-                    description: Number of alerts in each delivery state. An alert is counted once per sink, and accepted
-                      = delivered + pending + dead + dropped.
                     type: object
                     properties:
                       accepted:
-                        description: Number of alerts that were accepted for delivery.
                         type: integer
                         format: int64
-                        minimum: 0
-                        maximum: 9007199254740991
                       delivered:
-                        description: Number of alerts that were delivered.
                         type: integer
                         format: int64
-                        minimum: 0
-                        maximum: 9007199254740991
                       pending:
-                        description: Number of alerts that are queued for delivery.
                         type: integer
                         format: int64
-                        minimum: 0
-                        maximum: 9007199254740991
                       dead:
-                        description: Number of alerts that are currently dead letters.
                         type: integer
                         format: int64
-                        minimum: 0
-                        maximum: 9007199254740991
                       dropped:
-                        description: Number of dead letters that were deleted without being delivered.
                         type: integer
                         format: int64
-                        minimum: 0
-                        maximum: 9007199254740991
               evidence:
                 description: The first 16 proofs that validators signed conflicting messages, each with both messages. A node
                   serves the proofs that it holds at /v1/evidence.
                 type: array
-                maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [hash]
                 items:
-                  description: 'Proof of equivocation: two conflicting votes or proposals that one validator signed.'
                   type: object
                   required: [hash, validator]
                   properties:
                     hash:
-                      description: BLAKE3 hash of the proof.
                       type: string
-                      maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     height:
-                      description: Block height of the two conflicting messages.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     term:
-                      description: Leader term of the two messages. See status.sequencer.term of the World.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     attempt:
-                      description: Number of the consensus attempt (round) within that term.
                       type: integer
                       format: int64
-                      minimum: 0
-                      maximum: 9007199254740991
                     phase:
-                      description: 'Kind of message that was signed twice: a block proposal, a first-phase vote (prevote)
-                        or a second-phase vote (precommit).'
                       type: string
-                      maxLength: 32
                     firstBlockHash:
-                      description: Hash of the block in the first message. Not set if that message is a vote for no block.
                       type: string
-                      maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     secondBlockHash:
-                      description: Hash of the block in the second message. Not set if that message is a vote for no block.
                       type: string
-                      maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     observedTime:
-                      description: Time at which the operator first saw the proof.
                       type: string
-                      maxLength: 40
                       format: date-time
                     proof:
-                      description: 'Both signed messages, in the form that `agentworld evidence check` reads: the Equivocation
-                        wire message in base64, at most 944 characters long.'
                       type: string
-                      maxLength: 1024
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
                     validator:
-                      description: Id of the validator that signed both messages.
                       type: string
-                      maxLength: 63
-                      minLength: 1
               observers:
                 description: Readiness and address of the observers. Not set if the world has no observers.
                 type: object
                 properties:
                   ready:
-                    description: Number of observer pods that are ready.
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   address:
-                    description: Host and port to pass to `agentworld observe --peer`. Not set unless the peer port is exposed
-                      outside the cluster.
                     type: string
-                    maxLength: 512
               storage:
                 description: Replication of the ledger across the validators and the bucket. A complete copy has all blocks
                   and all data that they refer to.
                 type: object
                 properties:
                   holders:
-                    description: 'Number of complete copies of the ledger: validators that had all of it when they last checked
-                      their disks, plus the bucket.'
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   wanted:
-                    description: 'Target number of complete copies: 3, or the number of validators if that is lower. If holders
-                      stays below it, give more validators the role storage.'
                     type: integer
                     format: int32
-                    minimum: 0
-                    maximum: 1000000
                   missing:
-                    description: Number of blocks and parts of blocks that validators are missing and are fetching from their
-                      peers.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   pendingNodes:
-                    description: Validators with the role storage that do not have a complete copy yet, or do not respond.
                     type: array
-                    maxItems: 256
                     x-kubernetes-list-type: set
                     items:
                       type: string
-                      maxLength: 63
                   bucketComplete:
-                    description: Whether the bucket in spec.storage.objectStore holds the complete ledger. The bucket counts
-                      toward holders only if it also has a key backup, or if you supplied all keys yourself.
                     type: boolean
                   bucketHeight:
-                    description: Height up to which the bucket holds every block. These blocks can be restored if all nodes
-                      are lost.
                     type: integer
                     format: int64
-                    minimum: 0
-                    maximum: 9007199254740991
                   bucketProblem:
-                    description: Description of a problem with the bucket, and how to fix it. Set if nodes cannot use the
-                      bucket, if new blocks do not reach it, or if the world could not be restored from it.
                     type: string
-                    maxLength: 1024
                   bucketTime:
-                    description: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks,
-                      it is updated once an hour.
                     type: string
-                    maxLength: 40
                     format: date-time
               endpoints:
                 description: Addresses at which clients reach the world. Not set if the world has no gateways.
                 type: object
                 properties:
                   gateway:
-                    description: URL of the gateway Service inside the cluster.
                     type: string
-                    maxLength: 2048
               access:
                 description: 'Tokens, certificate and peer setting that the nodes were given. Not set unless the World sets
                   spec.gateway.tls, spec.gateway.access or spec.network.peers: Members.'
                 type: object
                 properties:
                   anonymous:
-                    description: 'Role of clients without a token: None, Read, Submit or Player. Not set without spec.gateway.access.'
                     type: string
-                    maxLength: 16
                   tokens:
-                    description: Tokens of spec.gateway.access. Their values are only in their Secrets.
                     type: array
-                    maxItems: 64
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [name]
                     items:
-                      description: One bearer token, and the Secret that holds its value.
                       type: object
                       required: [name]
                       properties:
                         name:
-                          description: Name of the token.
                           type: string
-                          maxLength: 63
-                          minLength: 1
                         role:
-                          description: 'Role of the token: Read, Submit or Player.'
                           type: string
-                          maxLength: 16
                         secretName:
-                          description: Name of the Secret that holds the token.
                           type: string
-                          maxLength: 253
                         secretKey:
-                          description: Key of the Secret's entry that holds the token.
                           type: string
-                          maxLength: 253
                         accepted:
-                          description: Whether the Secret holds a valid token. If it does not, the AccessApplied condition
-                            gives the cause.
                           type: boolean
                         generation:
-                          description: Generation of the value in the Secret. Set only for a generated token.
                           type: integer
                           format: int32
-                          minimum: 1
-                          maximum: 1000000
                         previousExpiryTime:
-                          description: Time from which the value before the last rotation is rejected. Set only during the
-                            overlap of a generated token.
                           type: string
-                          maxLength: 40
                           format: date-time
                   players:
-                    description: Player tokens. Not set without spec.gateway.access.players.
                     type: object
                     properties:
                       ticketSecretName:
-                        description: Secret with the key that signs tickets.
                         type: string
-                        maxLength: 253
                       issuer:
-                        description: Issuer whose tokens are accepted besides tickets.
                         type: string
-                        maxLength: 512
                   certificate:
-                    description: Certificate that is served. Not set without spec.gateway.tls.
                     type: object
                     properties:
                       secretName:
-                        description: Name of the Secret in spec.gateway.tls.
                         type: string
-                        maxLength: 253
                       notAfter:
-                        description: Time at which the certificate expires. Not set while there is no usable certificate.
                         type: string
-                        maxLength: 40
                         format: date-time
                       fingerprint:
-                        description: SHA-256 hash of the certificate, as 64 hex digits.
                         type: string
-                        maxLength: 64
                   peers:
-                    description: 'Nodes that may connect to the peer port: Anyone or Members.'
                     type: string
-                    maxLength: 16
             default:
               observedGeneration: 0
         x-kubernetes-validations:
@@ -6396,7 +5143,7 @@ spec:
         - rule: '!has(self.spec.join) || !has(self.spec.restore) || !(has(self.spec.restore.height) || self.spec.restore.newKeys)'
           message: 'a single party cannot roll back a shared world or replace its keys: remove height and newKeys from spec.restore'
           fieldPath: .spec.join
-        - rule: (has(self.spec.validators.template.storage.size) && (self.spec.validators.template.storage.size == '' || !self.spec.validators.template.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+        - rule: (has(self.spec.validators.template.storage.size) && !self.spec.validators.template.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$'))
             || ((has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
             && c.status == 'True')) || quantity(self.spec.validators.template.storage.size).compareTo(quantity(oldSelf.spec.validators.template.storage.size))
             >= 0)

@@ -10,15 +10,14 @@ from typing import Any
 import yaml
 
 from agentworld_core.manifests.fields import (
-    DURATION_FORMAT,
     SIZE_FORMAT,
     Check,
+    Deprecated,
     Field,
     GenesisParameter,
     Immutable,
     NoServerDefault,
     Rule,
-    Unused,
     fields_of,
     format_duration,
 )
@@ -40,6 +39,7 @@ from agentworld_core.manifests.statuses import (
     WorldStatus,
 )
 from agentworld_core.planning.topology import NEW_WORLD
+from reference.crd_size import shorten_world_schema
 from wirespec.files import ROOT
 from wirespec.schema import field_comments
 
@@ -53,6 +53,9 @@ SCALE = {
     "labelSelectorPath": ".status.selector",
 }
 DURATION_HINT = "A duration such as 500ms, 15s, 1m30s or 24h."
+DEPRECATED = "Deprecated."
+CONVERTIBLE_DURATION = r"^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$"
+"""Matches every valid duration, and other texts that CEL can convert. It is much shorter than the exact pattern."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -225,11 +228,11 @@ def rules_of(spec: type[Any]) -> list[dict[str, str]]:
 
 
 def field_description(field: Field, comment: str) -> str:
-    """Return a field's description: its comment, plus notes if it is unused, fixed by the genesis, or a duration."""
+    """Return a field's description: its comment, plus notes if it is deprecated, in the genesis, or a duration."""
     is_duration = field.attribute.endswith("_ms")
     sentences = [comment]
-    if any(isinstance(mark, Unused) for mark in field.marks):
-        sentences.insert(0, "Unused.")
+    if any(isinstance(mark, Deprecated) for mark in field.marks):
+        sentences.insert(0, DEPRECATED)
     for mark in field.marks:
         if isinstance(mark, GenesisParameter):
             value = getattr(NEW_WORLD, mark.name)
@@ -325,9 +328,10 @@ def skip_if_malformed(cel: str) -> str:
     """
     guards = []
     for function, field in dict.fromkeys(re.findall(r"\b(duration|quantity)\((self[\w.]*)\)", cel)):
-        format_rule = DURATION_FORMAT if function == "duration" else SIZE_FORMAT
-        # The pattern of durations matches the empty text, which minLength rejects.
-        is_malformed = f"({field} == '' || !{field}{format_rule.cel.removeprefix('self')})"
+        if function == "duration":
+            is_malformed = f"!{field}.matches('{CONVERTIBLE_DURATION}')"
+        else:
+            is_malformed = f"!{field}{SIZE_FORMAT.cel.removeprefix('self')}"
         guards.append(is_malformed if field == "self" else f"(has({field}) && {is_malformed})")
     return " || ".join([*guards, f"({cel})"]) if guards else cel
 
@@ -390,6 +394,8 @@ def build_crd(kind: Kind) -> dict[str, Any]:
         "properties": properties,
         VALIDATIONS: rules_of(kind.spec) + root_rules,
     }
+    if kind.spec is World:
+        schema = shorten_world_schema(schema)
     subresources: dict[str, Any] = {"status": {}}
     if kind.scale:
         subresources["scale"] = SCALE

@@ -10,7 +10,7 @@ from typing import Any
 from agentworld_core.manifests.fields import fields_of
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import Validator
-from reference.crds import COMMAND, DURATION_HINT, KINDS, VALIDATIONS, Kind, object_schema, spec_schema
+from reference.crds import COMMAND, DEPRECATED, DURATION_HINT, KINDS, VALIDATIONS, Kind, object_schema, spec_schema
 from reference.markdown import table
 from wirespec.files import ROOT, with_sections
 
@@ -19,18 +19,98 @@ PAGE = ROOT / "docs/reference/custom-resources.md"
 # The tables omit the subfields of standard Kubernetes types, and of the pod template, which has its own table.
 COLLAPSED_FIELDS = ("affinity", "tolerations", "topologySpreadConstraints", "resources", "template")
 
+COMMON_FIELDS = {
+    "World": {
+        "spec.image": "Node image, if it differs from the operator's default",
+        "spec.validators.replicas": "Number of validators",
+        "spec.validators.template.resources": "CPU and memory of a validator",
+        "spec.validators.template.storage.size": "Size of a validator's volume",
+        "spec.validators.template.storage.storageClassName": "Storage class of that volume",
+        "spec.validators.template.nodeSelector": "Kubernetes nodes on which validators run",
+        "spec.validators.template.tolerations": "Taints that validators tolerate",
+        "spec.validators.template.podLabels": "Labels that your policies require on pods",
+        "spec.genesis.beat": "Interval of the timer that rules can react to",
+        "spec.genesis.randomSeed": "Reproducible random numbers",
+        "spec.gateway.replicas": "Number of gateways, which serve the agents",
+        "spec.gateway.service.type": "Exposure through a load balancer or node port",
+        "spec.gateway.ingress": "Exposure under a host name",
+        "spec.gateway.tls": "HTTPS",
+        "spec.gateway.access.anonymous": "Role of clients without a token",
+        "spec.gateway.access.tokens": "Tokens and their roles",
+        "spec.network.peers": "Whether nodes of others may connect",
+        "spec.agentKeySecrets": "Keys for agents that run in pods",
+        "spec.storage.objectStore.bucket": "Bucket for the backup",
+        "spec.storage.objectStore.endpoint": "URL of the object store",
+        "spec.storage.objectStore.secretRef": "Credentials for the bucket",
+        "spec.backup.recipients": "Public keys that encrypt the key backup",
+        "spec.restore.ifMissing": "One manifest for both the first start and a recovery",
+        "spec.restore.genesisHash": "The world to restore",
+        "spec.restore.identityRef": "Private key that decrypts the key backup",
+        "spec.hibernated": "Stop the pods and keep the data",
+        "spec.deletionPolicy": "Whether volumes and keys outlive the World",
+    },
+    "WorldModule": {
+        "spec.world": "World that runs the rules",
+        "spec.source": "ConfigMap with the source code",
+        "spec.parameters": "Values for the constants of the rules",
+    },
+    "MembershipKey": {
+        "spec.generation": "Rotate a key now",
+        "spec.rotation.interval": "Rotate a key on a schedule",
+        "spec.revoked": "Revoke keys",
+    },
+}
+"""The fields that most users need, by kind, each with its purpose. The page begins with them."""
+
 Schema = dict[str, Any]
 
 
 def outputs() -> dict[Path, bytes]:
     """Return the expected content of the page, by path."""
     sections = {"template": _field_table(list(_walk(object_schema(ValidatorTemplate, "", []), "")))}
+    sections["common fields"] = describe_common_fields(COMMON_FIELDS)
+    sections["deprecated fields"] = _describe_deprecated_fields()
     for kind in KINDS:
         name = kind.spec.__name__
         sections[f"{name} spec"] = _describe_object(name, _own_spec_schema(kind), "spec")
         sections[f"{name} status"] = _describe_object(name, object_schema(kind.status, "status", []), "status")
         sections[f"{name} columns"] = _column_table(kind)
     return {PAGE: with_sections(PAGE, sections, command=COMMAND)}
+
+
+def describe_common_fields(fields: dict[str, dict[str, str]]) -> str:
+    """Return a table of fields with links to their sections. Exit if one does not exist or is deprecated."""
+    rows = []
+    for name, purposes in fields.items():
+        spec = spec_schema(next(kind for kind in KINDS if kind.spec.__name__ == name), [])
+        for path, purpose in purposes.items():
+            field = spec
+            for part in path.split(".")[1:]:
+                field = field.get("properties", {}).get(part)
+                if field is None or field["description"].startswith(DEPRECATED):
+                    raise SystemExit(f"{name} {path} does not exist or is deprecated: remove it from COMMON_FIELDS")
+            rows.append((name, f"[`{path}`](#{_find_anchor(name, spec, path)})", purpose))
+    return table(("Kind", "Field", "Purpose"), rows)
+
+
+def _find_anchor(kind: str, spec: Schema, path: str) -> str:
+    """Return the anchor of the section that describes a field of a kind's spec."""
+    if ".template." in path:
+        return "pod-template"
+    top_name = path.split(".")[1]
+    has_subsection = any(_walk(spec["properties"][top_name], ""))
+    return f"{kind}-spec{top_name if has_subsection else ''}".lower()
+
+
+def _describe_deprecated_fields() -> str:
+    """Return a table of the deprecated fields of all kinds."""
+    rows = []
+    for kind in KINDS:
+        fields = (*_walk(spec_schema(kind, []), "spec"), *_walk(object_schema(kind.status, "status", []), "status"))
+        for path, field, _ in fields:
+            if field["description"].startswith(DEPRECATED):
+                rows.append((kind.spec.__name__, f"`{path}`", field["description"].removeprefix(DEPRECATED)))
+    return table(("Kind", "Field", "Reason and replacement"), rows)
 
 
 def _own_spec_schema(kind: Kind) -> Schema:

@@ -14,6 +14,8 @@ from typing import Any
 import jsonschema  # type: ignore[import-untyped]
 import yaml
 
+from reference.crds import KINDS, object_schema
+
 ROOT = Path(__file__).parents[2]
 FILES = {kind: f"{kind.lower()}.yaml" for kind in ("World", "Validator", "MembershipKey", "WorldModule", "AgentKey")}
 
@@ -45,7 +47,9 @@ def status_errors(kind: str, status: dict[str, Any]) -> list[str]:
 
 @cache
 def _checker(kind: str) -> Any:
-    return jsonschema.Draft7Validator(_closed(schema(kind)["properties"]["status"]), format_checker=_FORMATS)
+    # Use the full schema. The World CRD omits most limits of the status, but the CRD of an earlier release has them.
+    status = next(item.status for item in KINDS if item.spec.__name__ == kind)
+    return jsonschema.Draft7Validator(_closed(object_schema(status, "status", [])), format_checker=_FORMATS)
 
 
 def _closed(node: dict[str, Any]) -> dict[str, Any]:

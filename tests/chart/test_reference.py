@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from reference.custom_resources import COMMON_FIELDS, describe_common_fields
 from reference.helm_values import copy_descriptions, describe_values
 from tests.chart.crd import FILES, ROOT, schema
 
@@ -26,6 +27,21 @@ def test_every_status_field_is_in_the_section_of_its_kind(kind: str) -> None:
     paths = list(field_paths(schema(kind)["properties"]["status"], "status"))
     assert "status.conditions[].reason" in paths
     assert [path for path in paths if f"`{path}`" not in section] == []
+
+
+@pytest.mark.parametrize("kind", COMMON_FIELDS)
+def test_common_fields_exist_in_the_crds(kind: str) -> None:
+    assert set(COMMON_FIELDS[kind]) <= set(field_paths(schema(kind)["properties"]["spec"], "spec"))
+
+
+def test_common_fields_stay_few() -> None:
+    assert sum(map(len, COMMON_FIELDS.values())) <= 35
+
+
+@pytest.mark.parametrize("path", ["spec.rotation.never", "spec.algorithm"])
+def test_an_unknown_or_deprecated_common_field_is_rejected(path: str) -> None:
+    with pytest.raises(SystemExit, match=path):
+        describe_common_fields({"MembershipKey": {path: "A purpose"}})
 
 
 def values_schema() -> dict[str, Any]:

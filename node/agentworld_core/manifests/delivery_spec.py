@@ -167,7 +167,7 @@ class RevocationSpec:
     checkpoint_interval_ms: Annotated[int, duration("1s", "24h")] = 30_000
     #: Interval at which the nodes' lists of revoked keys are compared.
     reconcile_interval_ms: Annotated[int, duration("1s", "24h")] = 60_000
-    #: A node always adopts a revocation that is validly signed, regardless of this setting.
+    #: Has no effect, because a node always adopts a revocation that is validly signed. Omit it.
     auto_revoke_missing_keys: Annotated[bool, Unused()] = True
     #: Thresholds at which differences between the nodes raise an alert, and how often alerts are repeated.
     alerts: AlertsSpec = AlertsSpec()

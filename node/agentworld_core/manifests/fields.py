@@ -136,8 +136,13 @@ class GenesisParameter:
 
 
 @dataclass(frozen=True)
-class Unused:
-    """Marks a field that is accepted but has no effect. This includes all its nested fields."""
+class Deprecated:
+    """Marks a field that stays in the API, but should not be used. Its comment must say what to do instead."""
+
+
+@dataclass(frozen=True)
+class Unused(Deprecated):
+    """Marks a deprecated field that is accepted but has no effect. This includes all its nested fields."""
 
 
 @dataclass(frozen=True)

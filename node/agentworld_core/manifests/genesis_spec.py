@@ -141,7 +141,8 @@ class GenesisSpec:
     #: Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as much, and every validator must
     #: be able to execute it. Requires protocol version 4 or later.
     fuel_limit: Annotated[int | None, integer(MIN_FUEL_LIMIT, MAX_FUEL_LIMIT), GenesisParameter("fuel_limit")] = None
-    #: Named parameters for the kernel and the modules, as integers or strings.
+    #: Has no effect. Use spec.parameters of a WorldModule instead. An initialized World must keep the value, because
+    #: its genesis is immutable.
     parameters: Annotated[Mapping[str, Any], passthrough(_parameter, maxProperties=64), Unused()] = dataclasses.field(
         default_factory=dict
     )

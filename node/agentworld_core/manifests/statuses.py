@@ -427,7 +427,8 @@ class ValidatorStatus:
     peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.
     pod: ObjectName = ""  #: Name of the validator's pod. Not set while the pod does not exist.
-    lease: ObjectName = ""  #: Unused. The operator does not set this field.
+    #: Never set, because a validator has no heartbeat Lease. Use the Ready condition instead.
+    lease: Annotated[ObjectName, Unused()] = ""
     head: Head | None = None  #: Latest block that the validator has committed.
     lag: Number = None  #: Number of blocks by which the validator is behind the world's latest block.
     directory_epoch: Number = None  #: Epoch of the membership directory that is active on the validator.
@@ -484,9 +485,9 @@ class MembershipKeyStatus:
     progress_deadline: Time = ""
     #: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may be removed.
     unknown_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
-    #: The operator does not set this field.
+    #: Never set. Use the Degraded condition instead.
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
-    #: The operator does not set this field.
+    #: Never set. Use nextRotationTime and progressDeadline instead.
     next_attempt_time: Annotated[str, date_time, Unused()] = ""
 
 

@@ -140,7 +140,8 @@ class SequencerSpec:
     lease_duration_ms: Annotated[int, duration("1s", "1h")] = 15_000
     #: Time for which the leader keeps trying to renew its lease before it stops ordering actions.
     renew_deadline_ms: Annotated[int, duration("500ms", "1h")] = 10_000
-    #: Delay between two attempts to acquire or renew the lease.
+    #: Delay between two attempts to acquire or renew the lease. After a successful renewal, the leader waits twice as
+    #: long if renewDeadline is at least five times retryPeriod.
     retry_period_ms: Annotated[int, duration("100ms", "1h")] = 2_000
 
     def __post_init__(self) -> None:
@@ -322,7 +323,7 @@ class StorageSpec:
         ),
     )
 
-    #: Target size of a snapshot chunk, in bytes.
+    #: Has no effect, because the keys of the state determine the chunks of a snapshot. Omit it.
     snapshot_chunk_bytes: Annotated[int, integer(4096, 2**22), Unused()] = 262_144
     #: Number of events in one segment of the journal, which is the record of all events.
     journal_events_per_segment: Annotated[

@@ -130,7 +130,7 @@ spec:
                 - rule: self == oldSelf
                   message: 'a key cannot be reassigned to another validator: create a new MembershipKey instead'
               algorithm:
-                description: Signature algorithm of the key. Immutable.
+                description: Deprecated. Signature algorithm of the key, which is always Ed25519. Omit it.
                 type: string
                 maxLength: 32
                 enum: [Ed25519]
@@ -164,8 +164,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('87600h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''87600h''))'
                       message: must be between 1s and 87600h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -177,8 +177,8 @@ spec:
                     minLength: 2
                     maxLength: 32
                     x-kubernetes-validations:
-                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
-                        || (duration(self) >= duration('1s') && duration(self) <= duration('8760h'))
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''8760h''))'
                       message: must be between 1s and 8760h
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
@@ -212,9 +212,9 @@ spec:
                     - rule: self.start != self.end
                       message: start and end must differ, or the window would never open
                 x-kubernetes-validations:
-                - rule: (has(self.interval) && (self.interval == '' || !self.interval.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || (has(self.overlap) && (self.overlap == '' || !self.overlap.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
-                    || (!has(self.interval) || duration(self.interval) >= duration(self.overlap) + duration(self.overlap))
+                - rule: (has(self.interval) && !self.interval.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (has(self.overlap)
+                    && !self.overlap.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (!has(self.interval) || duration(self.interval)
+                    >= duration(self.overlap) + duration(self.overlap))
                   message: interval must be at least twice the overlap, so that the old key is retired before the next rotation
                 default: {}
               secretRef:
@@ -453,13 +453,13 @@ spec:
                   maxLength: 32
                   pattern: ^[0-9a-f]{32}$
               failures:
-                description: Unused. The operator does not set this field.
+                description: Deprecated. Never set. Use the Degraded condition instead.
                 type: integer
                 format: int32
                 minimum: 0
                 maximum: 1000000
               nextAttemptTime:
-                description: Unused. The operator does not set this field.
+                description: Deprecated. Never set. Use nextRotationTime and progressDeadline instead.
                 type: string
                 maxLength: 40
                 format: date-time
