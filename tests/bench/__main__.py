@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import consensus, failover, joining, mesa_peer, release, tls, town
+from tests.bench import consensus, failover, fleet, joining, mesa_peer, release, tls, town
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
@@ -26,6 +26,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "failover": failover.measure_failover,
     "join": joining.measure_join,
     "mesa": mesa_peer.compare_with_mesa,
+    "fleet": fleet.measure_fleet,
 }
 ONLY_BY_NAME = ("memory",)  # takes an hour
 

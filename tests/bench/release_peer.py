@@ -34,7 +34,7 @@ def prepare_release() -> list[Path]:
         raise RuntimeError(f"both versions must run with their Rust extension, but {notice}")
     code = [DIRECTORY / "node", DIRECTORY / "extension"]
     if not (DIRECTORY / "extension/agentworld_native").exists():
-        _unpack()
+        _unpack(DIRECTORY, "node", "native")
         _build_extension()
     # A node that cannot use the extension still runs, but more slowly, which would favor the current version.
     program = "from agentworld_core import native; print(native.__file__); print(native.library.__file__)"
@@ -44,12 +44,23 @@ def prepare_release() -> list[Path]:
     return code
 
 
-def _unpack() -> None:
-    command = ["git", "archive", COMMIT, "node", "native"]
+def prepare_operator() -> Path:
+    """Unpack the operator of the release and its chart, unless that is done already. Return their directory."""
+    directory = DIRECTORY.with_name(f"operator-{COMMIT}")
+    if not directory.exists():
+        # With a part of the files missing, Python would silently import the current operator.
+        unfinished = directory.with_suffix(f".{os.getpid()}")
+        _unpack(unfinished, "node", "operator", "charts")
+        unfinished.rename(directory)
+    return directory
+
+
+def _unpack(directory: Path, *paths: str) -> None:
+    command = ["git", "archive", COMMIT, *paths]
     packed = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False, timeout=120)
     if packed.returncode:
         raise FileNotFoundError(f"this copy of the repository lacks commit {COMMIT}; run `git fetch --unshallow`")
-    extract(packed.stdout, DIRECTORY)
+    extract(packed.stdout, directory)
 
 
 def _build_extension() -> None:

@@ -27,8 +27,9 @@ class Result:
     """One row of the table. ``id`` is the subject, and ``ours`` and ``theirs`` are in ``unit``.
 
     A comparison with a ``peer`` has one ratio for each pair of runs: how many times better we were. Above 1, we had
-    the higher rate, or the lower CPU time or latency. ``goal`` is the lowest median ratio that we aim for. The README
-    repeats the ``headline`` rows.
+    the higher rate, or the lower CPU time or latency. ``goal`` is the lowest median ratio that we aim for. A row
+    without ratios may have a ``limit`` instead, the highest figure that we aim for. The README repeats the ``headline``
+    rows.
     """
 
     id: str
@@ -41,6 +42,7 @@ class Result:
     ratios: Sequence[float] = ()
     quantity: str = RATE
     goal: float | None = None
+    limit: float | None = None
     error: str = ""
 
 
@@ -65,14 +67,19 @@ def _to_json(result: Result, machine: str) -> dict[str, object]:
     if result.error:
         first, ratio, third, met = 0.0, 0.0, 0.0, False
     elif result.ratios:
-        first, ratio, third = statistics.quantiles(result.ratios, n=4, method="inclusive")
+        first = ratio = third = result.ratios[0]
+        if len(result.ratios) > 1:
+            first, ratio, third = statistics.quantiles(result.ratios, n=4, method="inclusive")
         met = None if result.goal is None else ratio >= result.goal
+    elif result.limit is not None:
+        met = result.ours <= result.limit
     return {
         "id": result.id,
         "case": result.case,
         "ratio": ratio,
         "iqr": [first, third],
         "goal": result.goal,
+        "limit": result.limit,
         "met": met,
         "peer": result.peer,
         "correct": not result.error,
@@ -101,8 +108,18 @@ def format_value(value: float, unit: str) -> str:
 def format_row(result: Result) -> str:
     """Return a result as a Markdown row. A headline figure is bold."""
     value = format_value(result.ours, result.unit)
-    comparison = result.error if result.theirs is None else _describe_comparison(result)
+    comparison = _describe_comparison(result) if result.ratios else result.error or _describe_limit(result)
     return f"| `{result.id}` | {result.case} | {f'**{value}**' if result.headline else value} | {comparison} |"
+
+
+def _describe_limit(result: Result) -> str:
+    """Describe the peer's figure and our limit, if the row has them."""
+    parts = []
+    if result.theirs is not None:
+        parts.append(f"{result.peer}: {format_value(result.theirs, result.unit)}")
+    if result.limit is not None:
+        parts.append(f"{'meets' if result.ours <= result.limit else 'misses'} the goal of at most {result.limit:g}")
+    return "; ".join(parts)
 
 
 def _describe_comparison(result: Result) -> str:
@@ -115,9 +132,10 @@ def _describe_comparison(result: Result) -> str:
     ratio, multiples = statistics.median(result.ratios), sorted(map(to_multiple, result.ratios))
     text = (
         f"{to_multiple(ratio):.2f} times the {result.quantity} of {result.peer} "
-        f"({format_value(result.theirs, result.unit)}); "
-        f"{len(multiples)} pairs range from {multiples[0]:.2f} to {multiples[-1]:.2f}"
+        f"({format_value(result.theirs, result.unit)})"
     )
+    if len(multiples) > 1:
+        text += f"; {len(multiples)} pairs range from {multiples[0]:.2f} to {multiples[-1]:.2f}"
     if result.goal is None:
         return text
     goal = f"{'at least' if is_rate else 'at most'} {to_multiple(result.goal):g}"
