@@ -186,11 +186,13 @@ INVALID_GENESIS = "InvalidGenesis"
 #: Action: Follow the next step in the message. See docs/operations/multi-party-worlds.md.
 WAITING_FOR_GENESIS = "WaitingForGenesis"
 
-#: Keys or data of a deleted World with the same name still exist.
-#: Action: Adopt them, or give the new World another name. See docs/operations/managing-worlds.md.
+#: A former world with the same name exists, as the keys and volumes of a deleted World or in the bucket.
+#: Action: Resume it, or give the new World another name or prefix. See docs/operations/managing-worlds.md and
+#: docs/operations/backup-and-restore.md.
 FORMER_WORLD = "FormerWorld"
 
-#: The backup that `spec.restore` specifies cannot be used. No resources are created until it can be restored.
+#: The backup that `spec.restore` specifies cannot be used, or the bucket of a new World cannot be checked for a former
+#: world. No resources are created meanwhile.
 #: Action: Fix the cause in the message. See docs/operations/backup-and-restore.md.
 NOT_RESTORED = "NotRestored"
 
@@ -400,8 +402,8 @@ WRITER_TRANSFER = "WriterTransfer"
 NOT_IN_USE = "NotInUse"
 
 #: Some fields have no effect yet, are fixed by the genesis, or are overridden by the World's template for all
-#: validators.
-#: Action: Remove the fields that the message names.
+#: validators. This includes a `spec.restore` that came too late, or that lacks a backup.
+#: Action: Remove or complete the fields that the message names.
 NOT_YET_EFFECTIVE = "NotYetEffective"
 
 #: The leader Lease was edited manually, and its holder is not a validator. A validator acquires the Lease after it
@@ -661,8 +663,9 @@ BEAT_POSTPONED = "BeatPostponed"
 #: Event: Warning.
 EQUIVOCATION = "Equivocation"
 
-#: Validators have different genesis hashes, and reject each other.
-#: Action: Agree on one genesis. See docs/operations/multi-party-worlds.md.
+#: Validators have different genesis hashes and reject each other, or the World runs another world than
+#: `spec.restore.genesisHash` declares.
+#: Action: Agree on one genesis. See docs/operations/multi-party-worlds.md or docs/operations/backup-and-restore.md.
 GENESIS_MISMATCH = "GenesisMismatch"
 
 #: Dead letters are being replayed on request, or all dead letters have been delivered or dropped.

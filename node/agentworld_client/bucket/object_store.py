@@ -19,6 +19,8 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Credential, S3CredentialProvider, S3Store
 
+_UNREACHABLE = "is unreachable"
+
 ERROR_PATTERNS = (
     (
         r"^no key|\[Errno",
@@ -52,7 +54,7 @@ ERROR_PATTERNS = (
     ),
     (
         r"HTTP error",
-        "is unreachable",
+        _UNREACHABLE,
         "check endpoint and pathStyle, and allow the nodes and the operator to connect to this host",
     ),
     (r"", "returned an invalid response", "check that endpoint is an S3-compatible object store"),
@@ -74,6 +76,10 @@ class ChecksumRequired(NotAvailable):
 
     Checksums are not sent by default, because some other stores reject them.
     """
+
+
+class BucketUnreachable(NotAvailable):
+    """This process cannot connect to the object store. Another one, behind other firewall rules, may be able to."""
 
 
 class ObjectStore:
@@ -246,9 +252,11 @@ def explained_errors(
             cause = f"workload identity for the bucket {spec.bucket} failed: {identity_failure[1]}"
             raise NotAvailable(cause, field=f"{field}.credentials", remedy=identity_failure[2]) from None
         cause, remedy = next((cause, remedy) for pattern, cause, remedy in ERROR_PATTERNS if re.search(pattern, text))
+        error_type = BucketUnreachable if cause == _UNREACHABLE else NotAvailable
+        if "Content-MD5" in text and not checksums:
+            error_type = ChecksumRequired
         codes = " ".join(dict.fromkeys(re.findall(r"(?<=status code: )\d+|(?<=<Code>)\w{1,64}", text)))
         cause = f"the bucket {spec.bucket} at {spec.url} {cause}" + (f" ({codes})" if codes else "")
         if spec.uses_workload_identity:
             remedy = remedy.replace("check secretRef", "check the role")
-        error_type = ChecksumRequired if "Content-MD5" in text and not checksums else NotAvailable
         raise error_type(cause, field=field, remedy=remedy.replace("{region}", spec.signing_region)) from None

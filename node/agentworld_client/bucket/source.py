@@ -18,9 +18,11 @@ from agentworld_client.bucket.layout import (
 )
 from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore
 from agentworld_client.source import Tip
+from agentworld_client.util.clock import timestamp
+from agentworld_client.util.text import listing
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT, decode
-from agentworld_core.errors import HashMismatch, InvalidField, NotFound, TooLarge
+from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import block_hash_of
@@ -46,6 +48,32 @@ BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 _OWN_NAME = re.compile(r"[0-9a-f]+|[^.]\S*\.age")
 MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
 """The download limit for all membership directories together. Revocations and key backups each have the same."""
+MAX_DESCRIBED_WORLDS = 32
+"""The number of worlds whose last blocks are read for one message. It names only the newest few."""
+
+
+async def list_worlds(store: ObjectStore) -> list[str]:
+    """Return the genesis hashes of all worlds that have had this name in a bucket."""
+    return [name for name in await store.folders() if is_hash(name)]
+
+
+async def describe_worlds(store: ObjectStore, hashes: Sequence[str]) -> str:
+    """List genesis hashes for a message, each with the unverified height and time of its last block, newest first."""
+
+    async def describe(genesis_hash: str) -> tuple[int, str]:
+        source = BucketSource(store, genesis_hash)
+        try:
+            tip = await source.tip()
+            if tip is None:
+                return 0, f"{genesis_hash} (no blocks)"
+            time_ms = max(0, (await source.header(tip.height)).timestamp_ms)
+        except AgentWorldError:
+            return 0, f"{genesis_hash} (its last block is damaged)"
+        return time_ms, f"{genesis_hash} (height {tip.height} at {timestamp(time_ms)})"
+
+    described = await asyncio.gather(*map(describe, hashes[:MAX_DESCRIBED_WORLDS]))
+    described.sort(key=lambda item: -item[0])
+    return listing([*(text for _, text in described), *hashes[MAX_DESCRIBED_WORLDS:]], limit=8)
 
 
 async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
@@ -54,12 +82,14 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
     A bucket can hold several worlds that had the same name at different times. Raises InvalidField if there are several
     and ``wanted`` is None, and NotFound if there is no such world.
     """
-    hashes = [name for name in await store.folders() if is_hash(name)]
+    hashes = await list_worlds(store)
     if wanted in hashes or (len(hashes) == 1 and wanted is None):
         return wanted or hashes[0]
     if len(hashes) > 1 and wanted is None:
         message = f"the bucket contains {len(hashes)} worlds with this name"
-        raise InvalidField(message, field="--genesis-hash", remedy=f"specify one of: {', '.join(hashes)}")
+        raise InvalidField(
+            message, field="--genesis-hash", remedy=f"specify one of: {await describe_worlds(store, hashes)}"
+        )
     remedy = "check the bucket name, the prefix and the world name"
     raise NotFound("does not contain this world", field="bucket", value=wanted, remedy=remedy)
 

@@ -45,6 +45,7 @@ from agentworld_node.supervisor.agent_keys import AgentKeyKeeper
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.former_worlds import RESTORE_REMEDY, check_nothing_to_restore
 from agentworld_node.supervisor.genesis_modules import load_genesis_modules
 from agentworld_node.supervisor.lockfile import (
     SupervisorLock,
@@ -161,6 +162,9 @@ class Supervisor:
             remove_record(self._world_dir.folder)
             self._declared, outcomes = self._merge(manifests)
             modules = self._genesis_modules(self._declared, config_maps)
+            if self._world_dir.genesis() is None:
+                secrets_dir = self._world_dir.secrets_folder
+                await check_nothing_to_restore(self._declared.world, secrets or {}, secrets_dir=secrets_dir)
             fleet = self._fleet = self._create_fleet(self._declared)
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
@@ -293,9 +297,9 @@ class Supervisor:
             unknown_key_ids=self._unknown_key_ids,
             prune=prune,
         )
-        if genesis is None and declared.world.spec.restore is not None:
-            remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
-            raise InvalidField("is supported only on Kubernetes", field="spec.restore", remedy=remedy)
+        restore = declared.world.spec.restore
+        if genesis is None and restore is not None and not restore.may_create:
+            raise InvalidField("is supported only on Kubernetes", field="spec.restore", remedy=RESTORE_REMEDY)
         if genesis is not None and is_shared(genesis.directory) and declared.world.spec.join is None:
             remedy = f"set it to genesisHash: {genesis_hash(genesis)}"
             raise InvalidField(
@@ -356,6 +360,12 @@ class Supervisor:
         if any(isinstance(item.resource, World) for item in manifests):
             notices += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
             notices += self._warn_of_addresses(declared.topology())
+            restore = declared.world.spec.restore
+            if genesis and restore and restore.genesis_hash not in ("", genesis_hash(genesis)):
+                notices.append(
+                    f"{reasons.GENESIS_MISMATCH}: spec.restore.genesisHash differs from {genesis_hash(genesis)}, the"
+                    " world in this directory. Correct the field, or restore the declared world into another directory"
+                )
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             notices += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
         if (

@@ -1,12 +1,16 @@
 """Adopt the objects that a deleted World of the same name has left behind.
 
 A World gets a new uid if it is deleted (with or without ``--cascade=orphan``) and applied again, or restored from a
-cluster backup. Its keys, volumes and genesis still carry the old uid. The operator never uses or replaces such orphaned
-objects on its own. The new World waits until the user deletes them, or asks for their adoption:
+cluster backup. Its keys, volumes and genesis still carry the old uid. The operator never deletes or replaces such
+orphaned objects. The new World waits until the user deletes them, declares their world in the spec, or asks for their
+adoption:
 
     kubectl annotate aw/aurora agentworld.dev/adopt=UID
 
 The annotation may stay afterwards. Objects with that uid that are restored later are then adopted too.
+
+A world for which no block was ever recorded is adopted without a request, so that a tool can retry a failed first
+installation. Its objects are not deleted instead, because its nodes may have signed blocks while no operator ran.
 """
 
 from __future__ import annotations
@@ -17,22 +21,31 @@ from collections.abc import Iterable
 
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_core.codec import decode
+from agentworld_control.restore.handoff import handoff_secret_name
+from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.hashing import content_id
 from agentworld_core.manifests.resources import World
 from agentworld_core.membership.directory import missing_voters
 from agentworld_core.messages import Directory, Genesis
-from agentworld_core.planning.topology import VALIDATOR_LABEL
+from agentworld_core.planning.immutable_fields import fields_overridden_by_genesis, modules_differ_from_genesis
+from agentworld_core.planning.topology import VALIDATOR_LABEL, Topology
 from agentworld_operator.plan.files import DIRECTORY_FILE, read_genesis
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import key_id_in
+from agentworld_operator.reconcile.bucket import read_bucket_height
+from agentworld_operator.reconcile.declaration import declared_hash, lacks_declared_rollback
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import (
+    FORMER_WORLDS,
+    REACHED_HEIGHT,
+    UNCHECKED,
     WORLD_UID,
     Object,
     annotated_world_uid,
+    annotation,
     data_of,
     is_deleting,
     is_irreplaceable,
@@ -53,7 +66,18 @@ RESTORE_GRACE_MS = 10_000
 Otherwise the operator would replace a key that is about to arrive with a new one.
 """
 
+BUCKET_RETRY_SECONDS = 30.0
+"""The delay before a World that waits for its bucket reads it again. An edit of the World ends the delay."""
+
 _WITHOUT_OWNERS = "without their ownerReferences (otherwise Kubernetes would delete them again)"
+
+_NO_VOLUMES = (
+    "all volumes of the deleted World are missing, and without them the world would restart at height 0. Restore them"
+    " from a backup, including their labels and annotations. If the world's bucket has its blocks, set spec.restore"
+    " instead, and let the operator read that bucket"
+)
+
+_DELETION_GUIDE = "See docs/operations/managing-worlds.md for how to delete the old world permanently"
 
 _KIND_DESCRIPTIONS = {
     "Secret": "Secrets with keys",
@@ -67,12 +91,14 @@ class AdoptionResult:
     """The result of adopting orphaned objects, or of restoring a World from a bucket.
 
     ``adopted`` is the message for the event if data was adopted. ``ignored`` is a message about data that is not used,
-    although the World keeps running. ``blocker`` is the reason and message if the World must wait.
+    although the World keeps running. ``blocker`` is the reason and message if the World must wait, and
+    ``retry_seconds`` is the delay until the next attempt if that reads the bucket.
     """
 
     adopted: str = ""
     ignored: str = ""
     blocker: tuple[str, str] | None = None
+    retry_seconds: float | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -81,55 +107,90 @@ class AdoptionResult:
 
 
 async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
-    """Adopt the orphaned objects whose uid the World's annotation names, or return why the World must wait.
+    """Adopt the orphaned objects that the World's annotation or spec selects, or return why the World must wait.
 
     A new World is blocked while any orphaned objects exist and have not been adopted. A World that has had a genesis is
     never blocked, and ignores the objects that its annotation does not name.
     """
     world, orphans_by_uid = scope.world, _find_orphaned_objects(scope.applier)
     requested_uid = world.metadata.annotations.get(ADOPT, "").strip()
-    if not scope.was_initialized:
-        blocker = _find_blocker(scope, orphans_by_uid, requested_uid)
-        if blocker is not None:
-            return AdoptionResult(blocker=blocker)
-    if requested_uid in orphans_by_uid:
-        return AdoptionResult(adopted=await _adopt(scope, orphans_by_uid[requested_uid]))
-    return AdoptionResult()
-
-
-def _find_blocker(
-    scope: WorldScope, orphans_by_uid: dict[str, list[Object]], requested_uid: str
-) -> tuple[str, str] | None:
-    """Return the reason and message if objects of a deleted World of the same name block a new World, or else None.
-
-    ``orphans_by_uid`` has these objects by the uid of their World. ``requested_uid`` is the uid that the user has asked
-    to adopt, or empty. The World may proceed if the requested objects are usable, or if there are neither objects nor a
-    request.
-    """
-    world = scope.world
+    if scope.was_initialized:
+        # The annotation on the genesis completes an adoption without a request, if the operator was killed during it.
+        begun_uid = annotation(scope.genesis_config_map, ADOPT) if scope.genesis_config_map else ""
+        objects = orphans_by_uid.get(requested_uid) or orphans_by_uid.get(begun_uid, [])
+        return AdoptionResult(adopted=await _adopt(scope, objects))
     # An object that still has its old owner is about to be deleted by the garbage collector.
     orphans = [obj for objects in orphans_by_uid.values() for obj in objects]
     being_deleted = [f"{obj['kind']} {name_of(obj)}" for obj in orphans if is_deleting(obj) or owner_of(obj)]
     if being_deleted:
         message = f"the objects of a deleted World {world.name} are still being deleted: {listing(being_deleted)}"
-        return reasons.STARTING, message
+        return AdoptionResult(blocker=(reasons.STARTING, message))
     if requested_uid in orphans_by_uid:
-        requested = orphans_by_uid[requested_uid]
-        if problem := _explain_blocker(requested, world):
-            return reasons.FORMER_WORLD, problem
-        newest_ms = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in requested)
-        if 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
-            return reasons.STARTING, "the objects of the deleted World are still being restored"
-        return None
+        return await _adopt_if_usable(scope, orphans_by_uid[requested_uid], is_requested=True)
+    for objects in orphans_by_uid.values():
+        if _is_selected(scope, objects, is_only=len(orphans_by_uid) == 1):
+            return await _adopt_if_usable(scope, objects, is_requested=False)
     if orphans_by_uid:
-        return reasons.FORMER_WORLD, _describe_options(orphans_by_uid, world)
+        return _blocked(_describe_options(orphans_by_uid, world))
     if requested_uid:
-        return reasons.FORMER_WORLD, (
+        return _blocked(
             f"the annotation {ADOPT} refers to the World with UID {requested_uid}, but none of its objects exist"
             " in this namespace. Restore its Secrets, ConfigMaps and volumes from a backup, or remove the"
             " annotation to start a new world"
         )
-    return None
+    return AdoptionResult()
+
+
+def _blocked(message: str) -> AdoptionResult:
+    return AdoptionResult(blocker=(reasons.FORMER_WORLD, message))
+
+
+def _is_selected(scope: WorldScope, objects: list[Object], *, is_only: bool) -> bool:
+    """Return whether the World is meant to resume from the objects of one deleted World without an annotation."""
+    world, restore = scope.world, scope.world.spec.restore
+    config_map = _find_config_map(objects, names.genesis_config(world.name))
+    if config_map is None:
+        # A party has keys before it has a genesis, and the other parties may already have received them in its card.
+        has_volumes = any(obj["kind"] == "PersistentVolumeClaim" for obj in objects)
+        return world.spec.join is not None and (restore is None or restore.may_create) and is_only and not has_volumes
+    if declared_hash(world) or (restore is not None and restore.may_create):
+        return True
+    is_restore = restore is not None or scope.applier.get("Secret", handoff_secret_name(world.name)) is not None
+    return not is_restore and not annotation(config_map, REACHED_HEIGHT)
+
+
+async def _adopt_if_usable(scope: WorldScope, objects: list[Object], *, is_requested: bool) -> AdoptionResult:
+    """Let a new World adopt the objects of a deleted one if it can resume from them. Otherwise return the reason."""
+    world = scope.world
+    config_map = _find_config_map(objects, names.genesis_config(world.name))
+    if problem := _explain_blocker(scope, objects, is_requested=is_requested):
+        return _blocked(problem)
+    newest_ms = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in objects)
+    if 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
+        return AdoptionResult(blocker=(reasons.STARTING, "the objects of the deleted World are still being restored"))
+    if config_map is None:
+        return AdoptionResult(adopted=await _adopt(scope, objects))
+    notes = {} if is_requested else {ADOPT: annotated_world_uid(config_map)}
+    if not is_requested and not declared_hash(world):
+        notes[FORMER_WORLDS] = UNCHECKED
+    reached = annotation(config_map, REACHED_HEIGHT)
+    if world.spec.join is None and not _has_volumes(objects) and (reached or is_requested):
+        if world.spec.restore is None:
+            return _blocked(_NO_VOLUMES)
+        height = await read_bucket_height(scope, content_id(encode(read_genesis(config_map))))
+        if not height:
+            return AdoptionResult(blocker=(reasons.FORMER_WORLD, _NO_VOLUMES), retry_seconds=BUCKET_RETRY_SECONDS)
+        # The recorded height makes the nodes download the blocks from the bucket instead of committing new ones.
+        notes[REACHED_HEIGHT] = str(max(height, int(reached) if reached.isdecimal() else 0))
+    await scope.applier.annotate(config_map, notes)
+    # The genesis comes first, because a World that owns it adopts the rest without these checks after a crash.
+    return AdoptionResult(adopted=await _adopt(scope, sorted(objects, key=lambda obj: obj is not config_map)))
+
+
+def _has_volumes(objects: list[Object]) -> bool:
+    claims = [obj for obj in objects if obj["kind"] == "PersistentVolumeClaim"]
+    # Kubernetes marks a claim as Lost if it was restored without its volume.
+    return any((claim.get("status") or {}).get("phase") != "Lost" for claim in claims)
 
 
 def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
@@ -147,38 +208,74 @@ def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
     return next((obj for obj in objects if obj["kind"] == "ConfigMap" and name_of(obj) == name), None)
 
 
-def _explain_blocker(objects: list[Object], world: World) -> str:
-    """Return why a World cannot resume from the objects that a deleted World has left, or ``""`` if it can.
+def _explain_blocker(scope: WorldScope, objects: list[Object], *, is_requested: bool) -> str:
+    """Return why a World cannot resume from the genesis and keys that a deleted World has left, or ``""`` if it can.
 
-    It needs a genesis with the same world id, at least one volume, and enough keys for a quorum. A party of a shared
-    world needs none of these, because the other parties keep the world running.
+    It needs a genesis that matches its spec, and enough keys for a quorum. A party of a shared world may lack both,
+    because the other parties keep the world running.
     """
+    world = scope.world
     name = names.genesis_config(world.name)
-    genesis_config_map = _find_config_map(objects, name)
-    if world.spec.join is not None:
-        return ""  # a party gets the genesis and the blocks from the other parties, which form the quorum
-    if genesis_config_map is None:
+    config_map = _find_config_map(objects, name)
+    if config_map is None:
+        if world.spec.join is not None:
+            return ""
         return (
             f"the world cannot resume yet: ConfigMap {name} of the World that the annotation {ADOPT} refers to is"
             f" missing. Restore this ConfigMap and all Secrets from a backup, {_WITHOUT_OWNERS}"
         )
     try:
-        genesis = read_genesis(genesis_config_map)
+        genesis = read_genesis(config_map)
     except AgentWorldError as error:
         return f"ConfigMap {name} does not contain a valid genesis: {error}; restore it from a backup"
+    if problem := _explain_contradiction(scope, config_map, genesis, is_requested=is_requested):
+        return problem
+    return "" if world.spec.join is not None else _explain_missing_keys(objects, genesis, world)
+
+
+def _explain_contradiction(scope: WorldScope, config_map: Object, genesis: Genesis, *, is_requested: bool) -> str:
+    """Return a message if the World's spec describes another world than the retained genesis, or else ``""``."""
+    world = scope.world
+    retained = f"the objects of a deleted World {world.name} still exist"
+    genesis_hash = content_id(encode(genesis))
+    if declared_hash(world) not in ("", genesis_hash):
+        is_restore = world.spec.restore is not None and world.spec.restore.genesis_hash
+        field = "spec.restore.genesisHash" if is_restore else "spec.join.genesisHash"
+        return (
+            f"{retained}, and belong to the world {genesis_hash} instead of the declared one. To resume that world,"
+            f" correct {field}. Otherwise, use another namespace. {_DELETION_GUIDE}"
+        )
+    if not is_requested and lacks_declared_rollback(world, config_map):
+        return (
+            f"{retained}, and were not restored at spec.restore.height. To resume from them, remove that field. To roll"
+            f" the world back, use another namespace. {_DELETION_GUIDE}"
+        )
+    if world.spec.join is not None:
+        return ""
+    is_retry = not is_requested and not declared_hash(world) and not annotation(config_map, REACHED_HEIGHT)
+    if is_retry and (fields := _find_genesis_changes(scope.topology, genesis)):
+        return (
+            f"{retained}. No block of it is known, but this World does not match its genesis: {listing(fields)}. Revert"
+            f" these changes, or give the World another name. {_DELETION_GUIDE}"
+        )
     if genesis.world_id != world.spec.world_id:
         return (
             f"the deleted World had the world ID {genesis.world_id}, but this World has {world.spec.world_id}. To"
             f" adopt its data, create a World with spec.worldId {genesis.world_id}"
         )
-    claims = [obj for obj in objects if obj["kind"] == "PersistentVolumeClaim"]
-    # Kubernetes marks a claim as Lost if it was restored without its volume.
-    if all((claim.get("status") or {}).get("phase") == "Lost" for claim in claims):
-        return (
-            "all volumes of the deleted World are missing, and without them the world would restart at height 0."
-            " Restore them from a backup, including their labels and annotations"
-        )
-    return _explain_missing_keys(objects, genesis, world)
+    return ""
+
+
+def _find_genesis_changes(topology: Topology, genesis: Genesis) -> list[str]:
+    """Return the settings of a World that would need another genesis than this one."""
+    world, planned_ids = topology.world, [node.node_id for node in topology.members]
+    changes = fields_overridden_by_genesis(world, genesis.parameters)
+    if genesis.world_id != world.spec.world_id:
+        changes.append("spec.worldId")
+    if modules_differ_from_genesis(world.spec.genesis, genesis.modules):
+        changes.append("spec.genesis.modules")
+    missing_ids = [member.member_id for member in genesis.directory.members if member.member_id not in planned_ids]
+    return [*changes, *(f"validator {member_id} is missing" for member_id in missing_ids)]
 
 
 def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World) -> str:
@@ -221,10 +318,7 @@ def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> 
     uid = max(orphans_by_uid, key=lambda uid: (genesis_by_uid[uid] is not None, len(orphans_by_uid[uid]), uid))
     summary = f"objects of a deleted World {world.name} still exist, so no resources were created"
     # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
-    details = (
-        f"{_summarize(orphans_by_uid[uid])}. To start a new world, give it another name. See"
-        " docs/operations/managing-worlds.md for how to delete the old world permanently"
-    )
+    details = f"{_summarize(orphans_by_uid[uid])}. To start a new world, give it another name. {_DELETION_GUIDE}"
     if genesis_by_uid[uid] is None and world.spec.join is None:
         return (
             f"{summary}. To resume that world, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}."
@@ -248,6 +342,8 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
 
     The owner references follow ``spec.deletionPolicy``. Running pods are not restarted.
     """
+    if not objects:
+        return ""
     world, applier = scope.world, scope.applier
     retain = world.spec.deletion_policy == "Retain"
     validators_with_volume = [

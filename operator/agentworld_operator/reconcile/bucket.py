@@ -1,4 +1,4 @@
-"""Read a World's object store buckets, to find a restore point or the height of the backup.
+"""Read a World's object store buckets, to find former worlds, a restore point or the height of the backup.
 
 The operator reads only the genesis, the key backups, the membership documents and a few block ids. The nodes upload and
 download the blocks.
@@ -7,13 +7,14 @@ download the blocks.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import logging
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Mapping, Sequence
 
-from agentworld_client.bucket.object_store import ObjectStore, open_store
-from agentworld_client.bucket.source import BucketSource, find_genesis
+from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
+from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
+from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.rekey import prepare_restore_keys
 from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
@@ -31,6 +32,7 @@ from agentworld_operator.plan.identity_grants import IdentityGrant, check_grant
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
 from agentworld_operator.plan.sinks import ca_bundle_of
 from agentworld_operator.reconcile.backend import keys_in
+from agentworld_operator.reconcile.declaration import declared_hash
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import data_of
 
@@ -41,6 +43,9 @@ RESTORE_TIMEOUT_SECONDS = 100.0
 
 HEIGHT_TIMEOUT_SECONDS = 10.0
 """The timeout for reading the height of a bucket."""
+
+LIST_TIMEOUT_SECONDS = 20.0
+"""The timeout for listing the worlds in a bucket. It exceeds the time in which all attempts to connect fail."""
 
 _FROM_FIELD, _STORE_FIELD, _IDENTITY_FIELD = "spec.restore.from", "spec.storage.objectStore", "spec.restore.identityRef"
 
@@ -67,17 +72,26 @@ That code names the options of the ``agentworld restore`` command, which mean no
 
 async def read_restore_point(
     kube: KubernetesApi, topology: Topology, *, now_ms: int, grants: Sequence[IdentityGrant] = ()
-) -> RestoreHandoff:
+) -> RestoreHandoff | None:
     """Find the restore point that ``spec.restore`` asks for, and return its genesis, keys and height.
 
+    Return None if ``ifMissing`` allows a new world, and the buckets have answered that they hold none to restore.
     Raise an AgentWorldError that names the manifest field to correct, or NotAvailable after a timeout.
     """
     world = topology.world
     try:
-        access = _BucketAccess(world, await _read_secrets(kube, world), await _read_ca_bundle(kube, world), grants)
-        user_keys = await _read_user_keys(kube, topology)
+        restore = world.spec.restore or RestoreSpec()
         async with asyncio.timeout(RESTORE_TIMEOUT_SECONDS):
-            return await _RestorePointSearch(topology, access, now_ms).run(user_keys)
+            if restore.may_create:
+                # The first start does not need the decryption key, so that it can be kept outside the cluster.
+                access = await _read_access(kube, world, RestoreSpec(from_=restore.from_), grants)
+                source_bucket = await _find_bucket_with_world(access)
+                if source_bucket is None:
+                    return None
+                restore = dataclasses.replace(restore, from_=source_bucket)
+            access = await _read_access(kube, world, restore, grants)
+            user_keys = await _read_user_keys(kube, topology)
+            return await _RestorePointSearch(topology, restore, access, now_ms).run(user_keys)
     except TimeoutError:
         bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
         message = f"timed out after {RESTORE_TIMEOUT_SECONDS:g} s while reading the backup"
@@ -97,11 +111,35 @@ class _BucketAccess:
     ca_bundle: str
     grants: Sequence[IdentityGrant]
 
-    def open(self, bucket: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
+    def open(self, bucket: ObjectStoreSpec, field: str) -> contextlib.AbstractContextManager[ObjectStore]:
         """Open a bucket. Raise InvalidField if that needs the operator's own identity and no grant allows it."""
         check_grant(self.grants, self.world, bucket=bucket, field=field)
         secrets, world_id = self.secrets.__getitem__, self.world.spec.world_id
         return open_store(bucket, secrets, world_id, field=field, ca_bundle=self.ca_bundle, is_foreign_bundle=True)
+
+
+async def _read_access(
+    kube: KubernetesApi, world: World, restore: RestoreSpec, grants: Sequence[IdentityGrant]
+) -> _BucketAccess:
+    return _BucketAccess(world, await _read_secrets(kube, world, restore), await _read_ca_bundle(kube, world), grants)
+
+
+async def _find_bucket_with_world(access: _BucketAccess) -> ObjectStoreSpec | None:
+    """Return the first of ``spec.restore.from`` and the World's own bucket that holds a world to restore, or None.
+
+    The own bucket matters even with ``from``: this manifest may have created a world there, which was then lost.
+    """
+    spec, wanted = access.world.spec, declared_hash(access.world)
+    buckets = {_FROM_FIELD: spec.restore.from_ if spec.restore else None, _STORE_FIELD: spec.storage.object_store}
+    if not any(buckets.values()):
+        raise InvalidField("is required by spec.restore", field=_STORE_FIELD, remedy="specify the bucket for backups")
+    for field, bucket in buckets.items():
+        if bucket is not None:
+            with access.open(bucket, field) as store:
+                hashes = await list_worlds(store)
+            if wanted in hashes or (hashes and not wanted):
+                return bucket
+    return None
 
 
 @dataclass(frozen=True)
@@ -109,6 +147,7 @@ class _RestorePointSearch:
     """The search for the point from which a World is restored, in ``spec.restore.from`` and in its own bucket."""
 
     topology: Topology
+    restore: RestoreSpec
     access: _BucketAccess
     now_ms: int
 
@@ -126,7 +165,7 @@ class _RestorePointSearch:
         The World may have been restored from the same point before, and have written newer blocks to its own bucket. It
         then resumes from the newest of these blocks instead.
         """
-        restore, own_bucket = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
+        restore, own_bucket = self.restore, self.world.spec.storage.object_store
         identity = None
         if restore.identity_ref is not None:
             secret = self.access.secrets[SecretEntry(**vars(restore.identity_ref))]
@@ -139,7 +178,7 @@ class _RestorePointSearch:
                 remedy="specify the bucket to restore from",
             )
         with self.access.open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
-            genesis_hash = await find_genesis(store, restore.genesis_hash or None)
+            genesis_hash = await find_genesis(store, declared_hash(self.world) or None)
             source = BucketSource(store, genesis_hash)
             point = await find_restore_point(source, height=restore.height, identity=identity)
             if source_bucket == own_bucket and not point.is_past:
@@ -164,7 +203,7 @@ class _RestorePointSearch:
     async def _build_handoff(
         self, source: BucketSource, point: RestorePoint, user_keys: Mapping[str, Ed25519Signer]
     ) -> RestoreHandoff:
-        restore, extra_keys = self.world.spec.restore or RestoreSpec(), [*user_keys.values()]
+        restore, extra_keys = self.restore, [*user_keys.values()]
         key_backup, rekey = await prepare_restore_keys(
             source, point, self.topology, new_keys=restore.new_keys, now_ms=self.now_ms, others=extra_keys
         )
@@ -214,9 +253,9 @@ def _has_own_continuation(own_ids: Mapping[int, str | None], source_ids: Mapping
     return height + 1 in own_ids
 
 
-async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes]:
+async def _read_secrets(kube: KubernetesApi, world: World, restore: RestoreSpec) -> dict[SecretEntry, bytes]:
     """Return the bucket credentials and the decryption key for a restore. Raise NotFound if one is missing."""
-    restore, own_bucket = world.spec.restore or RestoreSpec(), world.spec.storage.object_store
+    own_bucket = world.spec.storage.object_store
     fields = dict.fromkeys(own_bucket.secrets if own_bucket else (), f"{_STORE_FIELD}.secretRef")
     fields |= dict.fromkeys(restore.from_.secrets if restore.from_ else (), f"{_FROM_FIELD}.secretRef")
     if restore.identity_ref is not None:
@@ -247,35 +286,56 @@ async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, 
     return {key_id: signer for secret in secrets for key_id, signer in keys_in(secret).items()}
 
 
+@contextlib.asynccontextmanager
+async def _open_own_bucket(scope: WorldScope, *, seconds: float) -> AsyncIterator[ObjectStore]:
+    """Open the bucket of ``spec.storage``, and raise BucketUnreachable if its use takes more than ``seconds``."""
+    bucket = scope.world.spec.storage.object_store
+    assert bucket is not None
+    access = await _read_access(scope.context.kube, scope.world, RestoreSpec(), scope.context.settings.identity_grants)
+    try:
+        async with asyncio.timeout(seconds):
+            with access.open(bucket, _STORE_FIELD) as store:
+                yield store
+    except TimeoutError:
+        message = f"timed out after {seconds:g} s while reading the bucket {bucket.bucket}"
+        raise BucketUnreachable(message, field=_STORE_FIELD, remedy="check the logs of the object store") from None
+
+
+async def describe_other_worlds(scope: WorldScope, *, own_hash: str = "") -> str:
+    """Return a text that lists the worlds in the World's bucket except ``own_hash``, or ``""`` if there are none."""
+    async with _open_own_bucket(scope, seconds=LIST_TIMEOUT_SECONDS) as store:
+        hashes = [name for name in await list_worlds(store) if name != own_hash]
+    if not hashes:
+        return ""
+    try:
+        async with _open_own_bucket(scope, seconds=HEIGHT_TIMEOUT_SECONDS) as store:
+            return await describe_worlds(store, hashes)
+    except NotAvailable:  # the worlds exist, even if their details cannot be read now
+        return listing(hashes)
+
+
+async def read_bucket_height(scope: WorldScope, genesis_hash: str) -> int | None:
+    """Return the height of a world's last block in the World's bucket, or None if the operator cannot read it."""
+    bucket = scope.world.spec.storage.object_store
+    if bucket is None or not bucket.has_credentials:
+        return None
+    try:
+        async with _open_own_bucket(scope, seconds=HEIGHT_TIMEOUT_SECONDS) as store:
+            tip = await BucketSource(store, genesis_hash).tip()
+    except AgentWorldError as error:
+        # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
+        log.info("failed to read the backup height from the bucket of World %s: %s", scope.world.name, error)
+        return None
+    return 0 if tip is None else tip.height
+
+
 async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation) -> int | None:
     """Return the height of the last block in the bucket of a hibernated World whose validators have all stopped.
 
     Nodes upload their last blocks while they shut down, so none of them can report this height. Return None if the
     World is in any other state, has no genesis or no bucket, or if the operator cannot read the bucket.
     """
-    kube, world = scope.context.kube, scope.world
     has_validator_pods = any(pod.exists for pod in cluster.validators.values())
-    if nodes.genesis is None or not world.spec.hibernated or has_validator_pods:
+    if nodes.genesis is None or not scope.world.spec.hibernated or has_validator_pods:
         return None
-    bucket = world.spec.storage.object_store
-    if bucket is None or not bucket.has_credentials:
-        return None
-    try:
-        async with asyncio.timeout(HEIGHT_TIMEOUT_SECONDS):
-            reference = bucket.secret_ref
-            secret = await kube.get("Secret", world.metadata.namespace, reference.name) if reference else None
-            entries = {} if secret is None else data_of(secret)
-            secrets = {entry: entries[entry.key] for entry in bucket.secrets}
-            grants = scope.context.settings.identity_grants
-            access = _BucketAccess(world, secrets, await _read_ca_bundle(kube, world), grants)
-            with access.open(bucket, _STORE_FIELD) as store:
-                tip = await BucketSource(store, nodes.genesis_hash).tip()
-    except (AgentWorldError, KeyError, TimeoutError) as error:
-        # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
-        log.info(
-            "failed to read the backup height from the bucket of World %s: %s",
-            world.name,
-            str(error) or type(error).__name__,
-        )
-        return None
-    return 0 if tip is None else tip.height
+    return await read_bucket_height(scope, nodes.genesis_hash)

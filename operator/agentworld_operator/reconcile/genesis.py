@@ -36,10 +36,11 @@ from agentworld_core.world.modules.genesis_modules import check_size
 from agentworld_core.world.state import VERSIONED_PARAMETERS
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
+from agentworld_operator.reconcile.former_worlds import needs_check
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.shared_genesis import check_pinned_genesis, delete_genesis_pod, obtain_shared_genesis
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import Object, files_of, name_of
+from agentworld_operator.resources.objects import FORMER_WORLDS, UNCHECKED, Object, files_of, name_of
 
 log = logging.getLogger(__name__)
 
@@ -189,7 +190,7 @@ async def _create(scope: WorldScope) -> GenesisResult:
     members, modules = len(genesis.directory.members), len(split_modules(genesis.modules)[0])
     name, version = f"{world.metadata.namespace}/{world.name}", genesis.parameters.rules
     log.info("created the genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
-    return await _store(scope, genesis)
+    return await _store(scope, genesis, annotations={FORMER_WORLDS: UNCHECKED} if needs_check(world) else None)
 
 
 async def _recover(scope: WorldScope) -> GenesisResult:
@@ -257,13 +258,15 @@ def _hash_mismatch_error(known_hash: str) -> InvalidField:
     return InvalidField("does not match the genesis hash in the World's status", field="genesis", value=known_hash)
 
 
-async def _store(scope: WorldScope, genesis: Genesis) -> GenesisResult:
+async def _store(scope: WorldScope, genesis: Genesis, *, annotations: Mapping[str, str] | None = None) -> GenesisResult:
     """Create the genesis ConfigMap and return its content. The result is empty if the ConfigMap cannot be created."""
     if await scope.applier.is_taken("ConfigMap", objects.genesis_config(scope.world.name)):
         return GenesisResult()
     # Once the genesis exists, the keys are irreplaceable. They must be protected from garbage collection first.
     await scope.applier.set_owners(retain=scope.world.spec.deletion_policy == "Retain")
-    stored = await scope.applier.create(files.genesis_config_map(scope.world.metadata, encode(genesis)))
+    config_map = files.genesis_config_map(scope.world.metadata, encode(genesis))
+    config_map["metadata"]["annotations"].update(annotations or {})
+    stored = await scope.applier.create(config_map)
     # Another operator may have stored its genesis first, so return the stored one instead of ours.
     return GenesisResult() if stored is None else _parse(stored)
 

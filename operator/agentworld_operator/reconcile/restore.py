@@ -24,13 +24,17 @@ from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
 from agentworld_operator.plan.keys import SPEC_GENERATION
-from agentworld_operator.reconcile.adoption import AdoptionResult
+from agentworld_operator.plan.sinks import Reference
+from agentworld_operator.reconcile.adoption import BUCKET_RETRY_SECONDS, AdoptionResult
 from agentworld_operator.reconcile.agent_seeds import KNOWN_SEEDS, restore_agent_seeds
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import read_restore_point
+from agentworld_operator.reconcile.declaration import LATEST, declared_hash
+from agentworld_operator.reconcile.former_worlds import check_after_genesis, check_before_genesis, has_passed_check
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     REACHED_HEIGHT,
+    RESTORE_HEIGHT,
     RESTORED_FROM,
     Object,
     data_of,
@@ -45,25 +49,47 @@ log = logging.getLogger(__name__)
 async def restore_world(scope: WorldScope) -> AdoptionResult:
     """Restore a World from its handoff Secret, or a new World from ``spec.restore``.
 
-    The result is empty if there is nothing to restore, and has a blocker while the restore has failed or is incomplete.
+    The result is empty if there is nothing to restore. It has a blocker while the restore has failed or is incomplete,
+    and while a World without ``spec.restore`` would replace a former world in its bucket.
     """
-    world, kube = scope.world, scope.context.kube
+    world = scope.world
     handoff_secret = scope.applier.get("Secret", handoff_secret_name(world.name))
     if handoff_secret is not None:
         return await _restore_from_handoff(scope, handoff_secret)
-    if scope.was_initialized or world.spec.restore is None or world.spec.paused:
+    if scope.was_initialized:
+        return await check_after_genesis(scope)
+    if world.spec.paused:
         return AdoptionResult()
+    if world.spec.restore is None:
+        return await check_before_genesis(scope)
+    if world.spec.restore.may_create and has_passed_check(scope):
+        return AdoptionResult()
+    return await _restore_from_bucket(scope)
+
+
+def restore_references(scope: WorldScope) -> list[Reference]:
+    """Return the Secrets of a pending restore, so that their arrival ends the delay between two attempts."""
+    restore = scope.world.spec.restore
+    if restore is None or scope.was_initialized:
+        return []
+    secrets = [restore.identity_ref, restore.from_.secret_ref if restore.from_ else None]
+    return [("Secret", scope.world.metadata.namespace, secret.name) for secret in secrets if secret is not None]
+
+
+async def _restore_from_bucket(scope: WorldScope) -> AdoptionResult:
+    world, kube = scope.world, scope.context.kube
     try:
         handoff = await read_restore_point(
             kube, scope.topology, now_ms=scope.now_ms, grants=scope.context.settings.identity_grants
         )
+        if handoff is None:
+            return AdoptionResult()
         created = await _create_missing_resources(scope, handoff)
     except KubernetesError:
         raise
     except AgentWorldError as error:
-        return AdoptionResult(
-            blocker=(reasons.NOT_RESTORED, f"no resources are created until the backup can be restored: {error}")
-        )
+        message = f"no resources are created until the backup can be restored: {error}"
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, message), retry_seconds=BUCKET_RETRY_SECONDS)
     if created:
         return AdoptionResult(
             blocker=(reasons.STARTING, f"recreated from the backup in the bucket: {', '.join(created)}")
@@ -99,6 +125,9 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
             " the restored world, apply the output of `agentworld restore --manifests` in another namespace"
         )
         return AdoptionResult(ignored=f"Secret {name_of(secret)} {message}")
+    if declared_hash(world) not in ("", genesis_hash := content_id(encode(handoff.genesis))):
+        cause = f"it belongs to the world {genesis_hash}; correct the genesisHash in the World's spec"
+        return _reject_handoff(world.name, cause)
     if handoff.genesis.world_id != world.spec.world_id:
         return _reject_handoff(
             world.name, f"it belongs to the world {handoff.genesis.world_id}; set spec.worldId of the World to this ID"
@@ -132,6 +161,8 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
+    declared_height = world.spec.restore.height if world.spec.restore else None
+    genesis["metadata"]["annotations"][RESTORE_HEIGHT] = str(declared_height or LATEST)
     if world.spec.agent_key_secrets:
         # The restored world already has its agents, so a seed that the backup lacks must be reported as missing.
         genesis["metadata"]["annotations"][KNOWN_SEEDS] = ",".join(sorted(world.spec.agent_key_secrets))
@@ -147,7 +178,7 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
     message = (
         f"restored from the bucket at block {handoff.height}. The genesis hash is {content_id(encode(handoff.genesis))}"
     )
-    if not (world.spec.restore and world.spec.restore.genesis_hash):
+    if not declared_hash(world):
         message += ". Verify that this is the hash you expect, because spec.restore.genesisHash is not set"
     return AdoptionResult(adopted=message)
 

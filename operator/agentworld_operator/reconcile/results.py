@@ -13,6 +13,7 @@ from agentworld_operator.plan.observation import ClusterObservation, NodeObserva
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.access import AccessResult
 from agentworld_operator.reconcile.adoption import AdoptionResult
+from agentworld_operator.reconcile.declaration import check_declaration
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.redelivery import RedeliveryResult
 from agentworld_operator.reconcile.rollout import RolloutResult
@@ -102,6 +103,7 @@ def assemble_facts(
         # Adoption and genesis
         blocker=results.adoption.blocker,
         ignored_restore=results.adoption.ignored,
+        restore_findings=tuple(check_declaration(scope, nodes.genesis_hash)),
         genesis=nodes.genesis,
         genesis_hash=nodes.genesis_hash,
         module_errors=results.genesis.module_errors,

@@ -74,7 +74,7 @@ from agentworld_operator.reconcile.poll import (
 from agentworld_operator.reconcile.read import read_referenced, read_world
 from agentworld_operator.reconcile.redelivery import redeliver
 from agentworld_operator.reconcile.report import StatusResult, degraded_reason_of, report_invalid, write_statuses
-from agentworld_operator.reconcile.restore import restore_world
+from agentworld_operator.reconcile.restore import restore_references, restore_world
 from agentworld_operator.reconcile.results import AppliedChanges, StepResults, assemble_facts
 from agentworld_operator.reconcile.rollout import advance_rollout
 from agentworld_operator.reconcile.scope import WorldScope, was_initialized
@@ -170,6 +170,7 @@ async def _reconcile_valid_world(
     """Run the remaining steps for a World whose manifests are valid and whose nodes have been planned."""
     world = scope.world
     references = [*referenced_objects(world, scope.restored_from), *input_references(scope.topology)]
+    references += restore_references(scope)
     referenced = {**await read_referenced(scope.context.kube, references), **access_secrets}
     topology = with_restart_requests(scope.topology, scope.genesis_config_map)
     scope = dataclasses.replace(scope, topology=with_input_revisions(topology, referenced))
@@ -259,6 +260,8 @@ def _requeue_seconds(
     """Return the delay until the next reconcile if no event arrives, or None if nothing is due."""
     if facts.membership.moved or (results.changes is not None and results.changes.transfer.retry_soon):
         return FOLLOW_UP_SECONDS
+    if results.adoption.retry_seconds is not None:
+        return results.adoption.retry_seconds
     if _has_unwatched_wait(scope, facts):
         return RETRY_SECONDS
     due_ms = [*facts.membership.due_ms, facts.membership.refused_until_ms, *results.due_ms, *written.due_ms]

@@ -39,6 +39,10 @@ RESTORED_FROM = "agentworld.dev/restored"
 
 It holds the location of that bucket and the height of the last restored block.
 """
+RESTORE_HEIGHT = "agentworld.dev/restore-height"
+"""Annotation on the genesis ConfigMap of a restored world, with ``spec.restore.height`` at the time of the restore."""
+FORMER_WORLDS, UNCHECKED = "agentworld.dev/former-worlds", "unchecked"
+"""Annotation on the genesis ConfigMap with the other worlds in the bucket, and its value until they are listed."""
 TEMPLATE_KEYS = "agentworld.dev/given"
 """Prefix of two annotations on volume claims, which end in ``-labels`` and ``-annotations``.
 

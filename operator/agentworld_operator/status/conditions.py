@@ -39,23 +39,25 @@ def world_conditions(
     findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
-    findings = [*_artifact_findings(facts, findings), *findings, *deadlines.overdue]
+    findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue]
     # Only a protected or an exposed World has these conditions.
     optional = [*facts.access_conditions, *islice(exposure_findings(facts.topology.world.spec), 1)]
     progress = world_progress(facts, [*findings, *cluster_waits, *optional])
     return [*merge_findings(findings), *optional], list(deadlines.waits), progress
 
 
-def _artifact_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
-    """Yield FieldsEffective as False if a ConfigMap of ``spec.genesis`` has changed, without hiding other causes."""
-    if not facts.changed_artifacts:
-        return
-    message = (
-        f"these files differ from the genesis, which cannot be changed: {listing(facts.changed_artifacts)}. Use a"
-        " WorldModule with its own ConfigMap to change the rules, and revert these files"
-    )
-    others = [item.message for item in findings if item.type == reasons.FIELDS_EFFECTIVE]
-    yield false(reasons.FIELDS_EFFECTIVE, reasons.CONFIG_MAP_CHANGED, ". Also, ".join([message, *others]))
+def _ineffective_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
+    """Yield FieldsEffective as False for ``spec.restore`` or a changed genesis file, without hiding other causes."""
+    causes = [item for item in facts.restore_findings if item.type == reasons.FIELDS_EFFECTIVE]
+    if facts.changed_artifacts:
+        message = (
+            f"these files differ from the genesis, which cannot be changed: {listing(facts.changed_artifacts)}. Use a"
+            " WorldModule with its own ConfigMap to change the rules, and revert these files"
+        )
+        causes.insert(0, false(reasons.FIELDS_EFFECTIVE, reasons.CONFIG_MAP_CHANGED, message))
+    if causes:
+        causes += [item for item in findings if item.type == reasons.FIELDS_EFFECTIVE]
+        yield false(reasons.FIELDS_EFFECTIVE, causes[0].reason, ". Also, ".join(item.message for item in causes))
 
 
 def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list[Condition]:
@@ -108,6 +110,7 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     """Yield the reason and message of each Kubernetes-specific cause of Degraded."""
     if facts.blocker and facts.blocker[0] != reasons.STARTING:
         yield facts.blocker
+    yield from ((item.reason, item.message) for item in facts.restore_findings if item.type == reasons.DEGRADED)
     if facts.ignored_restore:
         yield reasons.FORMER_WORLD, facts.ignored_restore
     if facts.cluster.foreign:

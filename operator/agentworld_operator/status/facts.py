@@ -45,7 +45,9 @@ class WorldFacts(ObservedWorld):
     blocker: tuple[str, str] | None
     """The reason and message if adoption or restore keeps the operator from creating anything."""
     ignored_restore: str
-    """A message about restored data that arrived too late to be used, or an empty string."""
+    """A message about a former world or restored data that was found too late to be used, or an empty string."""
+    restore_findings: tuple[Condition, ...] = ()
+    """The conditions for settings in ``spec.restore`` that the world contradicts, or that cannot have an effect."""
     module_errors: tuple[InvalidField, ...]
     """The errors in the modules or the initial state that keep the genesis from being created."""
     changed_artifacts: tuple[str, ...]

@@ -11,9 +11,18 @@ from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.controller import Controller
 from agentworld_operator.plan.files import genesis_config_map
 from tests.effort import few_of
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator import harness as harnesses
+from tests.unit.operator.harness import Harness
 
 KEPT = {"Secret", "ConfigMap", "PersistentVolumeClaim"}
+
+
+async def running(replicas: int, /, **spec: Any) -> Harness:
+    """Return a World with blocks. One without any is adopted without a request."""
+    harness = await harnesses.running(replicas, **spec)
+    harness.nodes.commit(1)
+    await harness.settle()
+    return harness
 
 
 def kinds(harness: Harness) -> set[str]:

@@ -178,7 +178,7 @@ async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_
 
 @pytest.mark.parametrize(
     ("join", "field"),
-    [(None, "spec.join: "), ({}, "spec.join.genesisHash: "), ({"genesisHash": "ab" * 32}, "spec.join.genesisHash: ")],
+    [(None, "spec.join: "), ({}, "spec.join.genesisHash: "), ({"genesisHash": "ab" * 32}, "spec.join.genesisHash.")],
     ids=["no_join", "no_hash", "other_hash"],
 )
 async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
@@ -199,14 +199,22 @@ async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
 
 async def test_card_keys_survive_the_deletion_of_the_world() -> None:
     harness = await with_card()
-    before, uid = harness.world["card"], harness.kube.read("World", "aurora")["metadata"]["uid"]
+    before = harness.world["card"]
     harness.kube.remove("World", "aurora")
     harness.apply("World", "aurora", worldId="commons", join={"addresses": [ADDRESS]})
     await harness.settle()
-    assert f"agentworld.dev/adopt={uid}" in world_message(harness, "Ready")
-    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}})
-    await harness.settle()
     assert harness.world["card"] == before
+
+
+async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party() -> None:
+    harness = await founder()
+    harness.nodes.commit(2)
+    await harness.settle()
+    before, spec = harness.world["card"], harness.kube.read("World", "aurora")["spec"]
+    harness.kube.remove("World", "aurora")
+    harness.apply("World", "aurora", **spec)
+    await harness.settle()
+    assert (harness.world["phase"], harness.world["card"]) == ("Ready", before)
 
 
 # A running party
@@ -465,6 +473,17 @@ async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_r
 
 
 # Restoring a party
+
+
+@pytest.mark.real_time  # The object store uses its own threads.
+async def test_party_with_if_missing_create_ignores_other_worlds_in_its_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+    buckets.Buckets(monkeypatch).at("old").put(f"{'cd' * 32}/keys/1.age", b"")
+    harness = Harness()
+    buckets.put_secret(harness, "s3", buckets.SECRETS["s3"])
+    join, storage = {"genesisHash": "ab" * 32, "addresses": [ADDRESS]}, {"objectStore": buckets.OLD}
+    harness.apply("World", "aurora", worldId="commons", join=join, storage=storage, restore={"ifMissing": "Create"})
+    await harness.once()
+    assert harness.condition("World", "aurora", "Ready") == ("False", "WaitingForGenesis")
 
 
 @pytest.mark.real_time  # The object store uses its own threads.

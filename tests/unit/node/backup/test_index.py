@@ -153,7 +153,8 @@ async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(
     await store.put(f"{'cd' * 32}/blocks/000000000001", b"")
     with pytest.raises(InvalidField) as caught:
         await find_genesis(store)
-    assert f"{GENESIS}, {'cd' * 32}" in str(caught.value)
+    assert GENESIS in str(caught.value)
+    assert "cd" * 32 in str(caught.value)
     assert str(caught.value) == text_snapshot
     assert await find_genesis(store, "cd" * 32) == "cd" * 32
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
 from agentworld_node.supervisor.reconciler import ReconcileResult
 from agentworld_node.supervisor.supervisor import Supervisor
+from tests.integration.buckets import SECRET
 from tests.unit.control.parties import SharedWorld, party
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
 
@@ -81,6 +83,33 @@ async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path: Path) -> 
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).manifests)
+    other = parse_documents([("w.yaml", world(1, restore={"genesisHash": "ab" * 32}))]).manifests
+    assert "GenesisMismatch" in " ".join(Supervisor(tmp_path, port=0).preview(other).notices)
+
+
+@pytest.mark.real_time  # The object store uses its own threads.
+async def test_if_missing_create_starts_a_local_world_only_if_the_bucket_is_known_to_have_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Started(Exception):
+        pass
+
+    def ready(_: object) -> None:
+        raise Started
+
+    store = MemoryStore()
+    monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
+    bucket = {"bucket": "worlds", "endpoint": "http://127.0.0.1:1", "secretRef": {"name": "s3"}}
+    manifest = world(1, storage={"objectStore": bucket}, restore={"ifMissing": "Create"})
+    given = parse_documents([("w.yaml", manifest), ("s3.yaml", SECRET)])
+    with pytest.raises(NotAvailable, match="no usable credentials"):
+        await Supervisor(tmp_path / "first", port=0).run(given.manifests, ready=ready)
+    with pytest.raises(Started):
+        await Supervisor(tmp_path / "first", port=0).run(given.manifests, secrets=given.secrets, ready=ready)
+    store.put(f"{'ab' * 32}/keys/1.age", b"")
+    with pytest.raises(InvalidField, match=f"former world of this name: {'ab' * 32}.*`agentworld restore`"):
+        await Supervisor(tmp_path / "second", port=0).run(given.manifests, secrets=given.secrets, ready=ready)
+    assert not list((tmp_path / "second").glob("keys/*"))
 
 
 @pytest.mark.slow
