@@ -63,15 +63,24 @@ WINDOWS = 3
 
 @dataclass(frozen=True, kw_only=True)
 class Reactions:
-    """The median seconds until an edit is applied, a new operator is ready, and it has delivered a revocation."""
+    """The median seconds until an edit is applied, a new operator is ready, and it has delivered a revocation.
+
+    ``heights`` are those of the nodes just before the last operator started, by namespace.
+    """
 
     edit: float
     start: float
     revocation: float
+    heights: Mapping[str, int]
 
 
 def measure_fleet(work_dir: Path, quick: bool) -> list[Result]:
-    return list(measure(work_dir, QUICK if quick else Sizes(), sources=[ROOT, release_peer.prepare_operator()]))
+    return list(measure(work_dir, QUICK if quick else Sizes(), sources=find_sources()))
+
+
+def find_sources() -> list[Path]:
+    """Return the checkouts of our operator and of the peer."""
+    return [ROOT, release_peer.prepare_operator()]
 
 
 def measure(
@@ -192,10 +201,9 @@ def measure_capacity(cluster: Cluster, sizes: Sizes, few: Reactions) -> Iterator
         case=f"{case}: API requests per World", ours=_request_rate(windows) / sizes.many, unit="a minute", limit=15
     )
     yield Row(case=f"{case}: age of the oldest height in a status", ours=age, unit="s")
-    heights = cluster.ask_stand_in("/")["heights"]
     many = measure_reactions(cluster, sizes)
     cluster.wait_until(
-        lambda: all(_height_of(world) > heights[_namespace_of(world)] for world in cluster.list_all("World")),
+        lambda: all(_height_of(world) > many.heights[_namespace_of(world)] for world in cluster.list_all("World")),
         "the restarted operator reports new blocks for every World",
         pause=sizes.window_seconds / 8,
     )
@@ -270,6 +278,7 @@ def measure_reactions(cluster: Cluster, sizes: Sizes) -> Reactions:
     for namespace in namespaces[-sizes.restarts :]:
         key_id = cluster.request("GET", "MembershipKey", namespace, f"{WORLD}-1")["status"]["activeKeyId"]
         cluster.stop_operator()
+        heights = cluster.ask_stand_in("/")["heights"]
         starts.append(cluster.start_operator())
         revocations.append(time_revocation(cluster, namespace, key_id))
     cluster.wait_until_managed(len(namespaces))
@@ -278,7 +287,7 @@ def measure_reactions(cluster: Cluster, sizes: Sizes) -> Reactions:
         cluster.wait_until_ready(namespace)
     for name, seconds in (("edits", edits), ("starts", starts), ("revocations", revocations)):
         print(f"  {len(namespaces)} Worlds, {name}: {', '.join(f'{item:.2f}' for item in seconds)} s", flush=True)
-    return Reactions(edit=median(edits), start=median(starts), revocation=median(revocations))
+    return Reactions(edit=median(edits), start=median(starts), revocation=median(revocations), heights=heights)
 
 
 def time_edit(cluster: Cluster, namespace: str) -> float:
@@ -358,6 +367,12 @@ def main(arguments: Sequence[str]) -> None:
     for name in ("watched", "paused", "living", "many"):
         parser.add_argument(f"--{name}", type=int, default=getattr(Sizes, name), help="default: %(default)s")
     options = parser.parse_args(arguments)
+    if min(options.watched, options.paused, options.living) < 1:
+        parser.error("--watched, --paused and --living must be at least 1")
+    if options.command == "run" and "capacity" in options.parts:
+        smallest = options.living if "living" in options.parts else options.many
+        if not Sizes.few <= smallest <= options.many:
+            parser.error(f"the fleet grows from {Sizes.few} Worlds to --living and then --many; choose rising numbers")
     sizes = Sizes(watched=options.watched, paused=options.paused, living=options.living, many=options.many)
     sources = [options.operator.resolve()]
     if options.command == "run" and not options.no_peer and set(options.parts) != {"capacity"}:

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -221,12 +221,13 @@ class Cluster:
         return sum(sample.value for sample in families[f"agentworld_operator_{name}"].samples)
 
     def read_usage(self) -> Usage:
+        requests = self.read_requests()  # This comes first, because it can take seconds.
         counts = Counter(self.ask_stand_in("/")["counts"])
         return Usage(
             watch_events=self.read_metric("watch_events"),
             node_requests=counts["node requests"],
             renewals=counts["renewals"],
-            requests=self.read_requests(),
+            requests=requests,
             cpu_seconds=cpu_seconds([self._operator.pid]),
             seconds=time.monotonic(),
         )
@@ -266,13 +267,19 @@ class Cluster:
         """Add living Worlds until there are ``count``. The others are frozen meanwhile, which saves time."""
         self.ask_stand_in("/freeze")
         started = time.monotonic()
-        while (first := len(self.namespaces)) < count:
-            batch = [f"living-{number:04}" for number in range(first, min(count, first + CREATED_AT_ONCE))]
-            in_parallel(self._create_town, batch)
-            self.namespaces += batch
-            for namespace in batch:
-                self.wait_until_ready(namespace)
-            print(f"  {len(self.namespaces)} Worlds are ready after {time.monotonic() - started:.0f} s", flush=True)
+        starting: deque[str] = deque()
+        for number in range(len(self.namespaces), count):
+            if len(starting) == CREATED_AT_ONCE:
+                self.wait_until_ready(starting.popleft())
+            if number and number % 50 == 0:
+                print(f"  creating World {number} after {time.monotonic() - started:.0f} s", flush=True)
+            namespace = f"living-{number:04}"
+            self._create_town(namespace)
+            self.namespaces.append(namespace)
+            starting.append(namespace)
+        for namespace in starting:
+            self.wait_until_ready(namespace)
+        print(f"  {self.directory.name}: {count} Worlds are ready after {time.monotonic() - started:.0f} s", flush=True)
         self.ask_stand_in("/live")
 
     def wait_until_ready(self, namespace: str) -> None:

@@ -5,7 +5,12 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
+from tests.bench import fleet
 from tests.bench.__main__ import main
+from tests.bench.report import ROOT
+from tests.chart.toolsets import find_toolsets, require
 
 
 def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
@@ -13,3 +18,13 @@ def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     rows = json.loads((tmp_path / "build/bench.json").read_text())
     assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", "mesa", "mesa"]
     assert all(row["ours_seconds"] > 0 for row in rows)
+
+
+def test_quick_fleet_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    require(find_toolsets()[-1], "kube-apiserver", "etcd", "helm")
+    # The peer needs the git history, which a shallow clone lacks, and would double the work.
+    monkeypatch.setattr(fleet, "find_sources", lambda: [ROOT])
+    assert main(["--quick", "--only", "fleet"], root=tmp_path) == 0
+    rows = {row["case"].partition(": ")[2]: row for row in json.loads((tmp_path / "build/bench.json").read_text())}
+    assert rows["peak memory, with creation and restarts"]["ours_seconds"] > 0
+    assert rows["time from then until a node has a new revocation"]["ratio"] > 0

@@ -12,6 +12,7 @@ from tests.bench.report import (
     BEGIN,
     END,
     HEADER,
+    LATENCY,
     PAGE,
     README,
     ROOT,
@@ -20,6 +21,7 @@ from tests.bench.report import (
     publish,
     read_generated,
     select_headlines,
+    write_json,
 )
 
 TOWN = Result(id="town", case="CPU", ours=0.5, unit="cores", headline=True)
@@ -96,6 +98,25 @@ def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monk
     assert (
         "| 40 actions/s | 4.00 times the rate of peer (10 actions/s); 3 pairs range from 2.00 to 8.00; meets" in table
     )
+
+
+@pytest.mark.parametrize(("requests", "verdict", "is_met"), [(15, "meets", True), (16, "misses", False)])
+def test_a_limit_is_the_highest_figure_that_meets_the_goal(
+    tmp_path: Path, requests: int, verdict: str, is_met: bool
+) -> None:
+    row = Result(id="fleet", case="requests", ours=requests, unit="a minute", peer="peer", theirs=263, limit=15)
+    assert format_row(row).endswith(f"| peer: 263 a minute; {verdict} the goal of at most 15 |")
+    write_json([row], "machine", tmp_path / "bench.json")
+    assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] is is_met
+
+
+def test_a_single_ratio_has_no_range(tmp_path: Path) -> None:
+    row = Result(
+        id="fleet", case="edit", ours=3, unit="s", peer="few", theirs=1, ratios=[1 / 3], quantity=LATENCY, goal=0.5
+    )
+    assert format_row(row).endswith("| 3.00 times the latency of few (1 s); misses the goal of at most 2 |")
+    write_json([row], "machine", tmp_path / "bench.json")
+    assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] is False
 
 
 def test_an_unknown_subject_is_refused_with_the_choices(capsys: pytest.CaptureFixture[str]) -> None:
