@@ -59,3 +59,7 @@ class MemoryLeaseStore:
     async def changed(self) -> None:
         """Wait until the record has been written since the last call."""
         self._seen_version = await self._lease.written_after(self._seen_version)
+
+    def watched(self) -> LeaseRecord | None:
+        """Return None, so that the record is always read."""
+        return None

@@ -37,8 +37,8 @@ class LeaseTimings:
     """The timing settings of the sequencer lease, as in Kubernetes leader election.
 
     Other nodes may take over a lease that has not been renewed for ``duration_ms``. The holder stops acting as the
-    sequencer after ``renew_deadline_ms`` without a renewal. ``retry_period_ms`` is the interval between renewals and
-    between retries.
+    sequencer after ``renew_deadline_ms`` without a renewal. ``retry_period_ms`` is the interval between retries, and
+    determines ``renew_interval_ms``.
     """
 
     duration_ms: int = 15_000
@@ -56,6 +56,17 @@ class LeaseTimings:
         if self.renew_deadline_ms * 5 <= self.retry_period_ms * 6:
             detail = "must be longer than 1.2 retry periods"
             raise InvalidField(detail, field="renew_deadline_ms", value=self.renew_deadline_ms)
+
+    @property
+    def renew_interval_ms(self) -> int:
+        """The time from a successful renewal to the next one.
+
+        It is two retry periods if three more then remain until the renew deadline, and otherwise one. A longer interval
+        does not delay a failover, because the other nodes count from the last renewal.
+        """
+        if self.renew_deadline_ms >= 5 * self.retry_period_ms:
+            return 2 * self.retry_period_ms
+        return self.retry_period_ms
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -219,7 +230,7 @@ class LeaseKeeper:
             # The term is fenced off, or the record was edited. Another holder may have proposed in this term, and a
             # term must have only one holder.
             return self._build_write(self.holder_id, self._highest_term + 1)
-        renew_at_ms = self._renewed_at_ms + self.timings.retry_period_ms
+        renew_at_ms = self._renewed_at_ms + self.timings.renew_interval_ms
         if self.is_held(now_ms) and now_ms < renew_at_ms:
             return renew_at_ms
         return self._build_write(self.holder_id, record.term)

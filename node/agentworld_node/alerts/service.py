@@ -70,6 +70,7 @@ class AlertService:
             node_id=self.node_id,
             wanted=self.overdue,
             term_floor=lambda: self.record.term,
+            on_demand=True,
         )
         self._redelivery_lock = asyncio.Lock()
 
@@ -177,6 +178,9 @@ class AlertService:
             now_ms=unix_ms(),
         )
         if command.term > self.record.term:
+            if self.lease is not None:
+                # The coordinator has just acquired the lease, and its duration counts from when this node sees that.
+                self.lease.poke()
             # Persist the term first, as a fencing token: a coordinator with a lower term is rejected from now on, even
             # after a crash.
             async with self._redelivery_lock:

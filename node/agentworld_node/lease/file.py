@@ -65,6 +65,10 @@ class FileLeaseStore:
                 return
             await sleep_aligned(POLL_SECONDS)
 
+    def watched(self) -> LeaseRecord | None:
+        """Return None, because ``changed`` does not read the record."""
+        return None
+
     def _directory_mtime_ns(self) -> int:
         try:
             return self._path.parent.stat().st_mtime_ns

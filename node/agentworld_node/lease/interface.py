@@ -24,6 +24,13 @@ class LeaseStore(Protocol):
         """
         ...
 
+    def watched(self) -> LeaseRecord | None:
+        """Return the record that came with the last change, without a request. Return None if it must be read.
+
+        The record is never older than the result of an earlier ``read`` or ``write``, but may be outdated.
+        """
+        ...
+
     async def write(self, update: LeaseWrite) -> LeaseRecord | None:
         """Write the lease record by compare-and-swap, and return it as stored.
 

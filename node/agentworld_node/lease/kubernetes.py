@@ -1,7 +1,7 @@
 """A lease store backed by a Kubernetes ``coordination.k8s.io`` Lease object.
 
 Writes are compare-and-swap on the object's ``resourceVersion``. The client library is pykube, because it is small. It
-is synchronous, so its calls run in threads.
+is synchronous, so its calls run in threads. A watch delivers each new version of the object, which saves reading it.
 """
 
 from __future__ import annotations
@@ -34,12 +34,22 @@ API_ERRORS = (pykube.exceptions.PyKubeError, requests.RequestException, OSError,
 log = logging.getLogger(__name__)
 
 
+WatchFunction = Callable[[str], Iterator[dict[str, Any] | None]]
+
+
+class _Lease(pykube.objects.NamespacedAPIObject):  # type: ignore[misc]
+    """The Lease kind. ``pykube.object_factory`` would send a discovery request for each new client."""
+
+    version = "coordination.k8s.io/v1"
+    endpoint = "leases"
+    kind = "Lease"
+
+
 @dataclass(frozen=True)
 class _Client:
-    """A pykube client, its class for Lease objects, and its creation time on the monotonic clock."""
+    """A pykube client, and its creation time on the monotonic clock."""
 
     api: Any
-    kind: Any
     created_at: float
 
 
@@ -54,13 +64,13 @@ class KubernetesLeases:
     def get(self, name: str) -> dict[str, Any] | None:
         """Return the Lease object with this name from the API server, or None if it does not exist."""
         with self._client() as client:
-            lease = client.kind.objects(client.api, namespace=self._namespace).get_or_none(name=name)
+            lease = _Lease.objects(client.api, namespace=self._namespace).get_or_none(name=name)
             return None if lease is None else dict(lease.obj)
 
     def replace(self, body: dict[str, Any]) -> dict[str, Any] | None:
         """Replace a Lease object and return it as stored. Return None if its ``resourceVersion`` is outdated."""
         with self._client() as client:
-            lease = client.kind(client.api, body)
+            lease = _Lease(client.api, body)
             response = client.api.put(**lease.api_kwargs(json=body, timeout=REQUEST_TIMEOUT_SECONDS))
             if response.status_code == 409:
                 return None
@@ -100,17 +110,18 @@ class KubernetesLeases:
             if response.status_code != 409:
                 client.api.raise_for_status(response)
 
-    def watch(self, name: str) -> Iterator[None]:
-        """Watch a Lease, and yield once for its current state and once per change, until the API server ends the watch.
+    def watch(self, name: str) -> Iterator[dict[str, Any] | None]:
+        """Watch a Lease, and yield its current state and each later one, until the API server ends the watch.
+
+        A deletion or an error event yields None.
 
         Raises one of ``API_ERRORS`` if the watch is refused, or idle for longer than ``WATCH_TIMEOUT_SECONDS``.
         """
         api = self._connect(WATCH_TIMEOUT_SECONDS)
         with api.session:
-            kind = pykube.object_factory(api, "coordination.k8s.io/v1", "Lease")
-            query = kind.objects(api, namespace=self._namespace).filter(field_selector={"metadata.name": name})
-            for _ in query.watch():
-                yield
+            query = _Lease.objects(api, namespace=self._namespace).filter(field_selector={"metadata.name": name})
+            for event in query.watch():
+                yield dict(event.object.obj) if event.type in ("ADDED", "MODIFIED") else None
 
     def _connect(self, timeout: float) -> pykube.HTTPClient:
         api = pykube.HTTPClient(self._configure(), timeout=timeout)
@@ -127,9 +138,7 @@ class KubernetesLeases:
         """
         client: _Client | None = getattr(self._local, "client", None)
         if client is None or time.monotonic() - client.created_at > CLIENT_LIFETIME_SECONDS:
-            api = self._connect(REQUEST_TIMEOUT_SECONDS)
-            kind = pykube.object_factory(api, "coordination.k8s.io/v1", "Lease")
-            client = self._local.client = _Client(api, kind, time.monotonic())
+            client = self._local.client = _Client(self._connect(REQUEST_TIMEOUT_SECONDS), time.monotonic())
         try:
             yield client
         except BaseException:
@@ -182,14 +191,32 @@ class KubernetesLeaseStore:
             self._watch = None
             raise
 
+    def watched(self) -> LeaseRecord | None:
+        """Return the record of the last watch event, or None if the watch has ended or lags behind a request."""
+        body = None if self._watch is None else self._watch.latest
+        if body is None or self._last_body is None or not _is_at_least_as_new(body, self._last_body):
+            return None
+        self._last_body = body
+        return parse_lease_record(body)
+
+
+def _is_at_least_as_new(body: dict[str, Any], other: dict[str, Any]) -> bool:
+    """Return whether a Lease object is known to be no older than another. Only numeric versions have an order."""
+    version, other_version = (str(item["metadata"]["resourceVersion"]) for item in (body, other))
+    if version.isdecimal() and other_version.isdecimal():
+        return int(version) >= int(other_version)
+    return version == other_version
+
 
 class LeaseWatch:
     """Watches a Lease in a background thread, reconnecting after errors.
 
-    After ``stop``, the thread exits on its own at the next event or timeout.
+    ``latest`` is the object of the last event, or None while there is no watch or no object. After ``stop``, the thread
+    exits on its own at the next event or timeout.
     """
 
-    def __init__(self, name: str, watch: Callable[[str], Iterator[None]]):
+    def __init__(self, name: str, watch: WatchFunction):
+        self.latest: dict[str, Any] | None = None
         self._name = name
         self._watch = watch
         self._loop = asyncio.get_running_loop()
@@ -212,7 +239,8 @@ class LeaseWatch:
         while not self._stopped.is_set():
             received_event = False
             try:
-                for _ in self._watch(self._name):
+                for body in self._watch(self._name):
+                    self.latest = body
                     received_event = True
                     if not self._notify():
                         return
@@ -221,6 +249,7 @@ class LeaseWatch:
                 if not (received_event or error_logged or self._stopped.is_set()):
                     log.info("failed to watch Lease %s, falling back to polling: %s", self._name, error)
                     error_logged = True
+            self.latest = None
             if received_event:
                 error_logged = False  # the watch has worked, so log its next failure again
             self._stopped.wait(REQUEST_TIMEOUT_SECONDS)

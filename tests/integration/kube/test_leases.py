@@ -148,13 +148,25 @@ async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kuber
 async def test_watch_reports_writes_by_other_nodes(kubernetes: Kubernetes, name: str) -> None:
     ours, watching = store(kubernetes, name), store(kubernetes, name)
     record = await ours.read()
+    await watching.read()
     await watching.changed()  # the watch first reports the current state
     for term in range(1, 4):
         assert record is not None
         told = asyncio.create_task(watching.changed())
         record = await ours.write(wanted("v0", term, record.version))
         await told
+        assert watching.watched() == record
         assert await watching.read() == record
+    assert record is not None
+    assert await ours.write(wanted("v0", 3, record.version)) is not None
+    assert await watching.write(wanted("v1", 4, record.version)) is None
+    await watching.changed()
+    assert (latest := watching.watched()) is not None
+    assert await watching.write(wanted("v1", 4, latest.version)) is not None, "a write needs no read before it"
+    await watching.changed()
+    assert kubernetes.api.call("DELETE", f"{LEASES}/{name}").code == 200
+    await watching.changed()
+    assert watching.watched() is None
     told = asyncio.create_task(watching.changed())
     await asyncio.sleep(0)
     told.cancel()

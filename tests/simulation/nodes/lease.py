@@ -45,6 +45,9 @@ class LeaseService:
     async def changed(self) -> None:
         await self._written.wait()
 
+    def watched(self) -> LeaseRecord | None:
+        return None
+
     def delete(self) -> None:
         """Delete the record, as an administrator might delete the Lease object."""
         self._note("deleted", "")

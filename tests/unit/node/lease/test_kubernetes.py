@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import pykube
 import pytest
@@ -15,7 +16,7 @@ from aiohttp.test_utils import TestServer
 
 from agentworld_core.ordering.lease import LeaseWrite, parse_lease_record
 from agentworld_node.lease import kubernetes
-from agentworld_node.lease.kubernetes import KubernetesLeases, LeaseWatch, lease_body
+from agentworld_node.lease.kubernetes import KubernetesLeases, KubernetesLeaseStore, LeaseWatch, lease_body
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
@@ -73,8 +74,6 @@ def test_acquire_time_changes_only_with_the_term() -> None:
 
 async def test_requests_to_the_api_server_ignore_http_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     async def answer(request: web.Request) -> web.Response:
-        if request.path.endswith("/v1/"):
-            return web.json_response({"resources": [{"kind": "Lease", "name": "leases", "namespaced": True}]})
         return web.json_response({"type": "ADDED", "object": lease()} if "watch" in request.query else lease())
 
     app = web.Application()
@@ -84,7 +83,7 @@ async def test_requests_to_the_api_server_ignore_http_proxy(monkeypatch: pytest.
         config = pykube.KubeConfig.from_url(str(server.make_url("")))
         leases = KubernetesLeases("default", configure=lambda: config)
         assert await asyncio.to_thread(leases.get, "l") == lease()
-        assert await asyncio.to_thread(lambda: list(leases.watch("l"))) == [None]
+        assert await asyncio.to_thread(lambda: list(leases.watch("l"))) == [lease()]
 
 
 class Api:
@@ -175,3 +174,39 @@ async def test_a_stopped_watch_neither_notifies_nor_logs(
         async with asyncio.timeout(0.05):
             await following.next()
     assert caplog.text == ""
+
+
+class ScriptedLeases:
+    """A client whose reads return version 7, and whose watch yields the queued events. An exception ends it."""
+
+    def __init__(self) -> None:
+        self.events: queue.Queue[dict[str, Any] | Exception | None] = queue.Queue()
+
+    def get(self, _name: str) -> dict[str, Any]:
+        return lease()
+
+    def watch(self, _name: str) -> Iterator[dict[str, Any] | None]:
+        while not isinstance(event := self.events.get(), Exception):
+            yield event
+        raise event
+
+
+async def test_a_watched_record_is_used_only_while_the_watch_runs_and_does_not_lag() -> None:
+    leases = ScriptedLeases()
+    store = KubernetesLeaseStore(cast("KubernetesLeases", leases), "l")
+
+    async def watched_after(version: str | None) -> str | None:
+        leases.events.put(None if version is None else {"metadata": {"resourceVersion": version}})
+        await store.changed()
+        record = store.watched()
+        return None if record is None else record.version
+
+    await store.read()
+    for version, expected in [("6", None), ("7", "7"), ("10", "10"), ("opaque", None), (None, None), ("11", "11")]:
+        assert await watched_after(version) == expected
+    leases.events.put(requests.ConnectionError("closed"))
+    await eventually(lambda: store.watched() is None, what="the end of the watch")
+    waiting = asyncio.create_task(store.changed())
+    await asyncio.sleep(0)
+    waiting.cancel()  # this stops the thread
+    await asyncio.wait([waiting])

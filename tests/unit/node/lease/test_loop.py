@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
 import pytest
@@ -26,6 +26,7 @@ class RecordingLease:
         self.lease = MemoryLease()
         self.writes: list[tuple[float, LeaseRecord]] = []
         self.watched = True
+        self.delivers_records = False
 
     def store(self) -> Store:
         return Store(self)
@@ -39,6 +40,9 @@ class Store:
         self._store = shelf.lease.store()
         self.before: Callable[[], Awaitable[None]] = self.at_once
         self.reads = 0
+        self.watch_is_dead = False
+        self._delivered: LeaseRecord | None = None
+        self._requested_version = 0
 
     async def at_once(self) -> None:
         return
@@ -55,23 +59,35 @@ class Store:
     async def read(self) -> LeaseRecord | None:
         self.reads += 1
         await self.before()
-        return await self._store.read()
+        record = await self._store.read()
+        self._requested_version = self.shelf.lease.version
+        return record
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
         await self.before()
         record = await self._store.write(wanted)
         if record is not None:
+            self._requested_version = int(record.version)
             self.shelf.writes.append((asyncio.get_running_loop().time(), record))
         return record
 
     async def changed(self) -> None:
         await (self._store.changed() if self.shelf.watched else self.silent())
+        if self.watch_is_dead:
+            await self.silent()
+        if self.shelf.delivers_records:
+            self._delivered = self.shelf.lease.record
+
+    def watched(self) -> LeaseRecord | None:
+        if self._delivered is None or int(self._delivered.version) < self._requested_version:
+            return None
+        return self._delivered
 
 
 class Candidate:
     """A node that competes for the lease, and records each view of it with the time."""
 
-    def __init__(self, name: str, shelf: RecordingLease):
+    def __init__(self, name: str, shelf: RecordingLease, *, timings: LeaseTimings = TIMINGS, on_demand: bool = False):
         self.name = name
         self.store = shelf.store()
         self.wanted = True
@@ -80,7 +96,8 @@ class Candidate:
         self.loop = LeaseLoop(
             node_id=name,
             store=self.store,
-            timings=TIMINGS,
+            timings=timings,
+            on_demand=on_demand,
             wanted=lambda: self.wanted,
             term_floor=lambda: self.floor,
         )
@@ -363,3 +380,106 @@ async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed
     taken = next(time for time, term, name in second.views if (term, name) == (2, "b"))
     assert DURATION <= taken - last <= DURATION + (0.06 if watched else RETRY + 0.06)
     await second.stop()
+
+
+# The default timings, on a store whose watch delivers the records, as on Kubernetes.
+
+DEFAULTS = LeaseTimings()
+
+
+@pytest.fixture
+async def pair() -> AsyncIterator[tuple[RecordingLease, Candidate, Candidate]]:
+    """A lease, its holder and a follower, just after a renewal."""
+    shelf = RecordingLease()
+    shelf.delivers_records = True
+    holding = Candidate("a", shelf, timings=DEFAULTS).start()
+    await asyncio.sleep(1)
+    following = Candidate("b", shelf, timings=DEFAULTS).start()
+    await asyncio.sleep(7.5)
+    yield shelf, holding, following
+    await holding.stop()
+    await following.stop()
+
+
+Pair = tuple[RecordingLease, Candidate, Candidate]
+
+
+async def test_a_watched_lease_costs_one_write_in_two_retry_periods_and_no_reads(pair: Pair) -> None:
+    shelf, holding, following = pair
+    reads, writes = (holding.store.reads, following.store.reads), len(shelf.writes)
+    await asyncio.sleep(60)
+    assert (holding.store.reads, following.store.reads) == reads
+    assert len(shelf.writes) - writes == 15
+    assert [view[1:] for view in holding.views] == [view[1:] for view in following.views] == [(1, "a")]
+
+
+@pytest.mark.parametrize(("watch_is_dead", "lateness"), [(False, 0.06), (True, 1.06)])
+async def test_a_follower_takes_over_one_duration_after_the_last_renewal(
+    pair: Pair, watch_is_dead: bool, lateness: float
+) -> None:
+    shelf, holding, following = pair
+    following.store.watch_is_dead = watch_is_dead
+    await asyncio.sleep(4)
+    await holding.stop()
+    last = shelf.writes[-1][0]
+    await asyncio.sleep(20)
+    taken = next(time for time, _, name in following.views if name == "b")
+    assert 15 <= taken - last <= 15 + lateness
+
+
+async def test_nodes_whose_watches_die_silently_poll_and_keep_their_view(pair: Pair) -> None:
+    _, holding, following = pair
+    holding.store.watch_is_dead = following.store.watch_is_dead = True
+    await asyncio.sleep(60)
+    assert [view[1:] for view in holding.views] == [view[1:] for view in following.views] == [(1, "a")]
+
+
+@pytest.mark.parametrize("watch_is_dead", [False, True])
+async def test_a_holder_never_overwrites_a_write_that_it_has_not_seen(pair: Pair, watch_is_dead: bool) -> None:
+    shelf, holding, _ = pair
+    holding.store.watch_is_dead = watch_is_dead
+    edited = shelf.lease.write(
+        LeaseWrite(holder="c", term=2, duration_ms=15_000, expected_version=str(shelf.lease.version))
+    )
+    await asyncio.sleep(4 if watch_is_dead else 2)
+    assert (holding.loop.is_held, holding.loop.view, shelf.lease.record) == (False, (2, "c"), edited)
+
+
+async def test_a_holder_keeps_the_lease_if_one_request_hangs(pair: Pair) -> None:
+    _, holding, _ = pair
+    holding.store.before = holding.store.silent
+    await asyncio.sleep(4)
+    holding.store.before = holding.store.at_once
+    await asyncio.sleep(20)
+    assert [view[1:] for view in holding.views] == [(1, "a")]
+
+
+async def test_a_poke_reads_the_store_although_the_watch_works(pair: Pair) -> None:
+    _, _, following = pair
+    reads = following.store.reads
+    following.loop.poke()
+    await asyncio.sleep(10)
+    assert following.store.reads == reads + 1
+
+
+async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held() -> None:
+    shelf = RecordingLease()
+    one = Candidate("a", shelf, on_demand=True)
+    one.wanted = False
+    one.start()
+    await asyncio.sleep(20)
+    assert one.store.reads == 1
+    # A coordinator acquires the lease and disappears. The duration counts from the poke, and not from the demand.
+    shelf.lease.write(LeaseWrite(holder="operator", term=1, duration_ms=3000, expected_version=None))
+    one.loop.poke()
+    await asyncio.sleep(20)
+    assert one.store.reads == 2
+    one.wanted = True
+    await asyncio.sleep(2 * RETRY)
+    assert one.loop.view == (2, "a")
+    one.wanted = False
+    await asyncio.sleep(2 * RETRY)
+    reads = one.store.reads
+    await asyncio.sleep(20)
+    assert (one.store.reads, shelf.writes[-1][1].holder) == (reads, None)
+    await one.stop()
