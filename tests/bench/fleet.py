@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
+import os
 import shlex
 import shutil
 import signal
@@ -20,11 +21,12 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
+from unittest import mock
 
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_operator.resources.objects import Object
 from tests.bench import release_peer
-from tests.bench.fleet_cluster import MODULES, Cluster, Usage, in_parallel, is_true
+from tests.bench.fleet_cluster import GO_SETTINGS, MODULES, Cluster, Usage, in_parallel, is_true
 from tests.bench.processes import cpu_seconds
 from tests.bench.report import CPU_TIME, LATENCY, ROOT, Result, format_row
 from tests.bench.rounds import report_overhead
@@ -120,7 +122,8 @@ def started_clusters(work_dir: Path, sources: Sequence[Path], *, modules: Sequen
             stack.enter_context(closing(Cluster(source, work_dir / name, modules=modules)))
             for name, source in zip(("ours", "peer"), sources, strict=False)
         ]
-        in_parallel(Cluster.start, clusters)
+        with mock.patch.dict(os.environ, GO_SETTINGS):
+            in_parallel(Cluster.start, clusters)
         yield clusters
 
 

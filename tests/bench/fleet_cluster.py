@@ -43,6 +43,9 @@ ACCOUNT = f"system:serviceaccount:{RELEASE}:{RELEASE}"
 MODULES = ("town",)
 CREATED_AT_ONCE = 20
 """The number of Worlds that start together. More would only wait in the operator's queue."""
+UNUSED_ADMISSION_PLUGINS = ("ServiceAccount", "LimitRanger", "ResourceQuota", "PodSecurity")
+GO_SETTINGS = {"GOGC": "400", "GOMEMLIMIT": "4GiB"}
+"""Fewer garbage collections in etcd and the API server, which leaves more of the cores to the operator."""
 AUDIT_POLICY = {
     "apiVersion": "audit.k8s.io/v1",
     "kind": "Policy",
@@ -146,6 +149,7 @@ class Cluster:
             f"--audit-log-path={self.directory / 'audit.log'}",
             "--audit-log-maxsize=100000",  # in MB; the requests of a rotated log would not be counted
             "--enable-priority-and-fairness=false",
+            f"--disable-admission-plugins={','.join(UNUSED_ADMISSION_PLUGINS)}",
         )
         self.api = self._stack.enter_context(api_server(toolset, self.directory, *options))
         self.admin_kubeconfig = self._write_json("admin.json", self.api.kubeconfig(self._certificate))
