@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import describe_worlds, list_worlds
@@ -12,18 +11,26 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
+from agentworld_node.supervisor.world_dir import WorldDir
 
-RESTORE_REMEDY = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
+_REMEDY = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
 
 
-async def check_nothing_to_restore(world: World, secrets: Mapping[str, bytes], *, secrets_dir: Path) -> None:
-    """Raise an AgentWorldError unless the buckets of a World with ``spec.restore`` hold no world of its name.
+def check_may_create(world: World) -> None:
+    """Raise InvalidField if the ``spec.restore`` of a World does not allow a new world."""
+    if world.spec.restore is not None and not world.spec.restore.may_create:
+        raise InvalidField("is supported only on Kubernetes", field="spec.restore", remedy=_REMEDY)
 
-    ``secrets`` has the entries of the given Secrets by file name, and ``secrets_dir`` has the ones stored earlier.
+
+async def check_nothing_to_restore(world: World, world_dir: WorldDir, *, secrets: Mapping[str, bytes]) -> None:
+    """Raise an AgentWorldError if a World with ``spec.restore`` would start a new world in place of a former one.
+
+    ``secrets`` has the entries of the given Secrets by file name. They take precedence over the stored ones.
     """
-    spec = world.spec
-    if spec.restore is None:
+    spec, secrets_dir = world.spec, world_dir.secrets_folder
+    if spec.restore is None or world_dir.genesis() is not None:
         return
+    check_may_create(world)
 
     def read_secret(entry: SecretEntry) -> bytes:
         return secrets.get(entry.file_name) or (secrets_dir / entry.file_name).read_bytes()
@@ -40,5 +47,5 @@ async def check_nothing_to_restore(world: World, secrets: Mapping[str, bytes], *
                 hashes = [name for name in hashes if name == spec.join.genesis_hash]
             worlds = await describe_worlds(store, hashes)
         if worlds:
-            remedy = f"{RESTORE_REMEDY}. To start a new world, set another prefix"
+            remedy = f"{_REMEDY}. To start a new world, set another prefix"
             raise InvalidField(f"holds a former world of this name: {worlds}", field=field, remedy=remedy)

@@ -45,7 +45,7 @@ from agentworld_node.supervisor.agent_keys import AgentKeyKeeper
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
-from agentworld_node.supervisor.former_worlds import RESTORE_REMEDY, check_nothing_to_restore
+from agentworld_node.supervisor.former_worlds import check_may_create, check_nothing_to_restore
 from agentworld_node.supervisor.genesis_modules import load_genesis_modules
 from agentworld_node.supervisor.lockfile import (
     SupervisorLock,
@@ -162,9 +162,7 @@ class Supervisor:
             remove_record(self._world_dir.folder)
             self._declared, outcomes = self._merge(manifests)
             modules = self._genesis_modules(self._declared, config_maps)
-            if self._world_dir.genesis() is None:
-                secrets_dir = self._world_dir.secrets_folder
-                await check_nothing_to_restore(self._declared.world, secrets or {}, secrets_dir=secrets_dir)
+            await check_nothing_to_restore(self._declared.world, self._world_dir, secrets=secrets or {})
             fleet = self._fleet = self._create_fleet(self._declared)
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
@@ -297,9 +295,8 @@ class Supervisor:
             unknown_key_ids=self._unknown_key_ids,
             prune=prune,
         )
-        restore = declared.world.spec.restore
-        if genesis is None and restore is not None and not restore.may_create:
-            raise InvalidField("is supported only on Kubernetes", field="spec.restore", remedy=RESTORE_REMEDY)
+        if genesis is None:
+            check_may_create(declared.world)
         if genesis is not None and is_shared(genesis.directory) and declared.world.spec.join is None:
             remedy = f"set it to genesisHash: {genesis_hash(genesis)}"
             raise InvalidField(

@@ -30,6 +30,7 @@ from agentworld_client.util.extras import native_notice
 from agentworld_client.util.input_files import STANDARD_INPUT, read_file
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.resources import World
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import Output, print_line
 from agentworld_node.cli.local.apply_results import applied_answer, print_applied
@@ -51,6 +52,7 @@ from agentworld_node.cli.world_view import (
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import ApplyResult, check_installed
+from agentworld_node.supervisor.former_worlds import check_nothing_to_restore
 from agentworld_node.supervisor.lockfile import is_running, running_supervisor
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.supervisor import OUTPUT_FILE, Supervisor
@@ -90,6 +92,12 @@ def up(
     choice = choose_world(world, filename or [], data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)
+    # The supervisor checks this too, but only after it has created the directory, which a restore would then refuse.
+    for item in choice.reading.manifests:
+        if isinstance(item.resource, World) and item.resource.spec.restore is not None:
+            asyncio.run(
+                check_nothing_to_restore(item.resource, WorldDir(choice.folder), secrets=choice.reading.secrets)
+            )
     if dry_run:
         _refuse_running(choice.folder)
         return _preview(choice, port)

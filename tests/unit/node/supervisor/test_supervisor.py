@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_node.cli.commands.up import up
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
 from agentworld_node.supervisor.reconciler import ReconcileResult
 from agentworld_node.supervisor.supervisor import Supervisor
@@ -140,3 +142,10 @@ def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, a
     supervisor._declared, supervisor._directory = declared(party("ada", pinned=shared.pinned)), shared.genesis.directory
     notices = supervisor.apply(parse_documents([("world.yaml", moved)]).manifests, dry_run=True).notices
     assert [warning in notice for notice in notices if address in notice] == ([True] if warning else [])
+
+
+def test_up_that_refers_to_the_restore_command_leaves_the_directory_free_for_it(tmp_path: Path) -> None:
+    (tmp_path / "w.yaml").write_text(json.dumps(world(1, restore={})))
+    with pytest.raises(InvalidField, match="`agentworld restore`"):
+        up(filename=[tmp_path / "w.yaml"], data=tmp_path / "data", port=0, detach=True)
+    assert not (tmp_path / "data").exists()
