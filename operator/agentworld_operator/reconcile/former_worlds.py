@@ -34,7 +34,14 @@ UNREACHABLE_WAIT_MS = 60_000
 
 _FOUND = "the bucket holds a former world of this name, so no resources were created"
 
-_LATER_WAITS = (reasons.INVALID_GENESIS, reasons.INVALID_KEY, reasons.SIGNATURES_MISSING, reasons.WAITING_FOR_GENESIS)
+_LATER_WAITS = (
+    reasons.FOREIGN_OBJECT,
+    reasons.OBJECTS_REFUSED,
+    reasons.INVALID_GENESIS,
+    reasons.INVALID_KEY,
+    reasons.SIGNATURES_MISSING,
+    reasons.WAITING_FOR_GENESIS,
+)
 """The reasons of Initialized with which a new World can wait only after its bucket has been checked."""
 
 
