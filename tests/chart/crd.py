@@ -14,7 +14,8 @@ from typing import Any
 import jsonschema  # type: ignore[import-untyped]
 import yaml
 
-from reference.crds import KINDS, object_schema
+from agentworld_core.manifests.fields import Check, fields_of, section
+from agentworld_core.manifests.statuses import WorldStatus
 
 ROOT = Path(__file__).parents[2]
 FILES = {kind: f"{kind.lower()}.yaml" for kind in ("World", "Validator", "MembershipKey", "WorldModule", "AgentKey")}
@@ -47,9 +48,24 @@ def status_errors(kind: str, status: dict[str, Any]) -> list[str]:
 
 @cache
 def _checker(kind: str) -> Any:
-    # Use the full schema. The World CRD omits most limits of the status, but the CRD of an earlier release has them.
-    status = next(item.status for item in KINDS if item.spec.__name__ == kind)
-    return jsonschema.Draft7Validator(_closed(object_schema(status, "status", [])), format_checker=_FORMATS)
+    status = schema(kind)["properties"]["status"]
+    if kind == "World":
+        # This CRD omits most limits of the status, but the operator must also work with the CRD of an earlier release.
+        status = _with_limits(status, section(WorldStatus))
+    return jsonschema.Draft7Validator(_closed(status), format_checker=_FORMATS)
+
+
+def _with_limits(node: dict[str, Any], check: Check) -> dict[str, Any]:
+    """Return a copy of a schema with all keywords that the declarations of its fields have."""
+    limited = {keyword: value for keyword, value in check.schema.items() if value is not None} | node
+    if isinstance(check.nested, type):
+        fields = fields_of(check.nested)
+        limited["properties"] = {
+            name: _with_limits(child, fields[name].check) for name, child in node["properties"].items()
+        }
+    elif check.nested is not None and "items" in node:
+        limited["items"] = _with_limits(node["items"], check.nested)
+    return limited
 
 
 def _closed(node: dict[str, Any]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ import pytest
 
 from reference import crds
 from reference.crd_size import LIMITS, OBVIOUS_FIELDS
-from tests.chart.crd import FILES, crd, schema
+from tests.chart.crd import FILES, crd, schema, status_errors
 
 SIZE_BUDGET = 150_000
 """The size of a CRD in bytes that we allow. `kubectl apply` fails at 262,144."""
@@ -82,3 +82,8 @@ def test_the_paths_that_descriptions_point_to_are_described() -> None:
         for path in paths:
             subfields = fields[path].get("items", fields[path])["properties"]
             assert all("description" in field for field in subfields.values()), path
+
+
+@pytest.mark.parametrize("status", [{"head": {"height": -1}}, {"sequencer": {"holder": "v" * 1000}}])
+def test_the_operators_tests_still_check_the_limits_of_a_worlds_status(status: dict[str, Any]) -> None:
+    assert status_errors("World", status)
