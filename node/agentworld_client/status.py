@@ -8,6 +8,7 @@ field's default, and texts and lists are truncated, because the node may be old 
 from __future__ import annotations
 
 import dataclasses
+import functools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -48,12 +49,14 @@ def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool
     return dataclasses.field(default=parse(None), metadata={"read": parse, "place": path, "nullable": nullable})
 
 
+@functools.cache
 def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
     """Return a parser for a dataclass whose fields are declared with ``_json_field``."""
+    fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
+    readers = [(field.name, field.metadata["read"], _path_of(field).split(".")) for field in fields]
 
     def read(value: object) -> _T:
-        fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
-        return kind(**{field.name: field.metadata["read"](_value_at(value, _path_of(field))) for field in fields})
+        return kind(**{name: parse(_value_at(value, *path)) for name, parse, path in readers})
 
     return read
 
@@ -62,10 +65,10 @@ def _path_of(field: dataclasses.Field[Any]) -> str:
     return field.metadata["place"] or field.name
 
 
-def _value_at(value: object, path: str) -> object:
-    """Return the value at a dotted path in nested JSON objects, or None if there is none."""
-    for name in path.split("."):
-        value = value.get(name) if isinstance(value, Mapping) else None
+def _value_at(value: object, *path: str) -> object:
+    """Return the value at a path in nested JSON objects, or None if there is none."""
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
     return value
 
 
