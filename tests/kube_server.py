@@ -11,9 +11,8 @@ import json
 import os
 import sys
 from asyncio.subprocess import Process
-from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +23,12 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import Directory, Revocation
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.kube import KINDS
+from agentworld_operator.kube import KINDS, Query
 from agentworld_operator.plan.files import HTTP_PORT
-from tests.unit.operator.fake_kube import FakeKube, has_labels
+from tests.unit.operator.fake_kube import FakeKube, matches
 from tests.unit.operator.fake_nodes import FakeNodes
 
 ROOTS = {kind: "/api/v1" if it.api_version == "v1" else f"/apis/{it.api_version}" for kind, it in KINDS.items()}
-WATCH_HISTORY_SIZE = 100_000
-"""The number of past changes that are retained, so that a watch can start from an older resourceVersion."""
 STEPS_TO_CONVERGE = 4
 """The number of simulation steps that the nodes need to apply a change."""
 
@@ -71,9 +68,7 @@ class KubeServer:
         self.refused = 0
         self._failure_status = 0
         self._texts: dict[str, tuple[str, str]] = {}
-        self._changes: deque[tuple[int, str, dict[str, Any]]] = deque(maxlen=WATCH_HISTORY_SIZE)
-        self._watches: list[tuple[str, asyncio.Queue[tuple[str, dict[str, Any]]]]] = []
-        kube.on_change = self._changed
+        self._watches: set[asyncio.Task[None]] = set()
 
     @property
     def watches(self) -> int:
@@ -83,8 +78,8 @@ class KubeServer:
     def fail_with(self, status: int) -> None:
         """End the open watches with an error event, and answer all requests with this HTTP status until ``recover``."""
         self._failure_status = status
-        for _, queue in self._watches:
-            queue.put_nowait(("ERROR", {"kind": "Status", "code": status}))
+        for watch in self._watches:
+            watch.cancel()
 
     def recover(self) -> None:
         self._failure_status = 0
@@ -93,12 +88,6 @@ class KubeServer:
         app = web.Application(client_max_size=16 * 2**20)
         app.router.add_route("*", "/{path:.*}", self._answer)
         return app
-
-    def _changed(self, event: str, obj: dict[str, Any]) -> None:
-        self._changes.append((int(obj["metadata"]["resourceVersion"]), event, obj))
-        for kind, queue in self._watches:
-            if kind == obj["kind"]:
-                queue.put_nowait((event, obj))
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
         if status := self._failure_status:
@@ -115,15 +104,11 @@ class KubeServer:
         rest = request.path.removeprefix(f"{ROOTS[kind]}/").split("/")
         namespace = rest[1] if rest[0] == "namespaces" else None
         name, *sub = [*rest[rest.index(KINDS[kind].plural) + 1 :], ""]
-        labels = dict(item.split("=") for item in request.query.get("labelSelector", "").split(",") if "=" in item)
+        query = Query(kind, namespace, request.query.get("labelSelector", ""), request.query.get("fieldSelector", ""))
         if request.query.get("watch") == "true":
-            return await self._watch(request, kind, labels)
+            return await self._watch(request, query)
         if request.method == "GET" and not name:
-            items = ",".join(
-                self._text(obj)
-                for (other, place, _), obj in self.kube.objects.items()
-                if other == kind and namespace in (None, place) and has_labels(obj, labels)
-            )
+            items = ",".join(self._text(obj) for obj in self.kube.objects.values() if matches(query, obj))
             listed = f'{{"items": [{items}], "metadata": {{"resourceVersion": "{self.kube.version}"}}}}'
             return web.json_response(text=listed)
         try:
@@ -161,34 +146,35 @@ class KubeServer:
         elif request.content_type == "application/apply-patch+yaml":
             stored = await self.kube.apply(body)
         elif status:
-            stored = await self.kube.patch_status(kind, namespace, name, body["status"])
+            version = body.get("metadata", {}).get("resourceVersion", "")
+            stored = await self.kube.patch_status(kind, namespace, name, body["status"], version)
         else:
             stored = await self.kube.patch(kind, namespace, name, body)
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
         self.on_write(token, f"{'status ' if status else ''}{kind} {name or body['metadata']['name']}")
         return stored
 
-    async def _watch(self, request: web.Request, kind: str, labels: dict[str, str]) -> web.StreamResponse:
+    async def _watch(self, request: web.Request, query: Query) -> web.StreamResponse:
         stream = web.StreamResponse()
         await stream.prepare(request)
-        queue: asyncio.Queue[tuple[str, dict[str, Any]]] = asyncio.Queue()
-        since = int(request.query.get("resourceVersion") or 0)
-        for version, event, obj in self._changes:
-            if version > since and obj["kind"] == kind:
-                queue.put_nowait((event, obj))
-        entry = (kind, queue)
-        self._watches.append(entry)
+
+        async def send(event: str, obj: dict[str, Any]) -> None:
+            with suppress(ConnectionError):
+                await stream.write(json.dumps({"type": event, "object": obj}).encode() + b"\n")
+
+        async def forward() -> None:
+            async for event, obj in self.kube.watch(query, request.query.get("resourceVersion") or "0", seconds=None):
+                await send(event, obj)
+
+        watch = asyncio.create_task(forward())
+        self._watches.add(watch)
         try:
-            while True:
-                event, obj = await queue.get()
-                if event == "ERROR" or has_labels(obj, labels):
-                    await stream.write(json.dumps({"type": event, "object": obj}).encode() + b"\n")
-                if event == "ERROR":
-                    return stream
-        except ConnectionError:
-            return stream
+            await asyncio.wait([watch])
+            await send("ERROR", {"kind": "Status", "code": self._failure_status})
         finally:
-            self._watches.remove(entry)
+            watch.cancel()
+            self._watches.remove(watch)
+        return stream
 
 
 def network(number: int = 0) -> str:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import asyncio.sslproto
 import functools
+import gc
 import logging
 import os
 import signal
@@ -17,6 +19,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.terminal import visible
 from agentworld_operator.controller import Controller
@@ -44,18 +47,29 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(EXIT_USAGE)
     handler = logging.StreamHandler()
     handler.setFormatter(_LogFormatter("%(asctime)s %(levelname)-7s %(name)s: %(message)s"))
-    handler.addFilter(_drop_kopf_traceback)
+    handler.addFilter(_filter_kopf_record)
     logging.basicConfig(level=settings.log_level.upper(), handlers=[handler])
     # At lower levels kopf logs a line for every watch event.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # kopf warns that it cannot handle signals outside the main thread. We handle them ourselves.
     logging.getLogger("kopf._core.reactor.running").setLevel(logging.ERROR)
+    _tune_process()
     command = _check if options.command == "check" else _run
     try:
         sys.exit(asyncio.run(_run_until_signal(command(settings))))
     except AgentWorldError as error:
         sys.stderr.write(f"error: {visible(str(error))}\n")
         sys.exit(EXIT_FAILED)
+
+
+def _tune_process() -> None:
+    """Prepare the process for thousands of connections and of long-lived objects."""
+    raise_open_file_limit()
+    # asyncio allocates a buffer of this size, by default 256 KiB, for each TLS connection. Each watch has one.
+    asyncio.sslproto.SSLProtocol.max_size = 16 * 1024
+    # Each full collection visits the memory of all Worlds, and a reconcile leaves few reference cycles.
+    gc.freeze()
+    gc.set_threshold(20_000, 10, 20)
 
 
 class _LogFormatter(logging.Formatter):
@@ -66,20 +80,24 @@ class _LogFormatter(logging.Formatter):
         return visible(super().format(record))
 
 
-def _drop_kopf_traceback(record: logging.LogRecord) -> bool:
-    """Remove the traceback from a kopf log record, and return True so that the record is still logged.
+def _filter_kopf_record(record: logging.LogRecord) -> bool:
+    """Remove the traceback from a kopf log record, and return whether the record is logged.
 
-    kopf attaches a traceback to every API server error, although the message is enough.
+    kopf attaches a traceback to every API server error, although the message is enough. It also logs each retry for a
+    forbidden namespace, which the operator reports once.
     """
-    if record.name.startswith("kopf"):
-        record.exc_info = None
-    return True
+    if not record.name.startswith("kopf"):
+        return True
+    record.exc_info = None
+    return "failed; will retry" not in record.getMessage()
 
 
 _HELP_EPILOG = """\
 environment variables:
   POD_NAMESPACE           namespace that the operator runs in
   POD_NAME                identity of this replica in leader election
+  LEASE_NAME              Lease in POD_NAMESPACE for which the replicas of one
+                          installation compete (default: derived from POD_NAME)
   WATCH_NAMESPACES        comma-separated namespaces to watch (default: all)
   NODE_IMAGE              default container image of the nodes
   NODE_IMAGE_PULL_POLICY  default image pull policy of the nodes
@@ -176,10 +194,10 @@ async def _run(settings: Settings) -> int:
     try:
         # With a shared limit, one World's unreachable nodes could take all connections, and the nodes of other Worlds
         # would time out. The number of pods bounds the connections.
-        connector = aiohttp.TCPConnector(limit=0)
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=3 * settings.quiet_poll_seconds)
         async with aiohttp.ClientSession(connector=connector, trace_configs=[fence_requests()]) as session:
             context = Context(kube=kube, nodes=functools.partial(node_client, session), settings=settings)
-            await _serve(Controller(context), kube.requests, settings)
+            await _serve(Controller(kube, context), kube.requests, settings)
     finally:
         await kube.close()
     return 0
@@ -200,10 +218,7 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
         message = f"failed to listen on this port: {error.strerror}"
         raise InvalidField(message, field="HTTP_PORT", value=settings.http_port, remedy="use another port") from error
     tasks = [
-        *(
-            asyncio.create_task(watch_forever(controller, scope), name="watches")
-            for scope in controller.scopes.values()
-        ),
+        asyncio.create_task(watch_forever(controller), name="watches"),
         asyncio.create_task(controller.run(), name="controller"),
     ]
     try:

@@ -1,46 +1,49 @@
-"""The controller, which turns watch events and timers into reconciles.
+"""The controller, which turns changes and timers into reconciles.
 
-A World is queued for a reconcile when a watch reports a relevant change, when a poll shows that its nodes' status has
-changed, when its previous reconcile asked to be repeated, and on every periodic relist, which covers lost watch events.
-Only the operator that holds a namespace's Lease reconciles the Worlds in that namespace.
+A World is queued when the cache reports a relevant change, when a poll shows that its nodes have changed, when its
+previous reconcile asked to be repeated, and every few minutes without a reason. Only the operator that has claimed a
+namespace reconciles its Worlds.
 
-One tenant's failure must not affect another. Each watched namespace is therefore listed and watched separately, each
-World is polled separately, and no failure of a namespace or a World fails the probes.
+One tenant's failure must not affect another. Each watched namespace is therefore listed separately, each World is
+polled separately, and no failure of a namespace or a World fails the probes. Overload must not create more work either.
+A World is queued at most once, the polls slow down with the event loop, and a late renewal of a Lease only postpones
+the reconciles that are due.
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
 import logging
-import os
-import platform
+import random
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
 
 from agentworld_control import conditions as reasons
-from agentworld_core.errors import AgentWorldError
-from agentworld_core.planning.topology import WORLD_LABEL
-from agentworld_operator.agent_keys.controller import AgentKeyController
+from agentworld_control.agent_keys.assign import KeyAssigner
+from agentworld_control.operator_lease import LEASE
+from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
+from agentworld_operator.cache.changes import WorldKey
+from agentworld_operator.cache.objects import ObjectCache
+from agentworld_operator.cache.references import Reader, ReferenceCache
+from agentworld_operator.cache.scope import MAX_LISTS, Caches, Scope
 from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout, describe_error
-from agentworld_operator.fence import fenced
-from agentworld_operator.kube import OWN_KINDS, PROPOSAL_KINDS, REQUIRED_KINDS
-from agentworld_operator.leadership import LEASE, Leadership
-from agentworld_operator.modules.controller import ModuleController
-from agentworld_operator.plan.pod_state import is_status_current, phase_of
-from agentworld_operator.queue import WorkQueue
+from agentworld_operator.governed_queue import GovernedQueue
+from agentworld_operator.kube import OWN_KINDS, ApiClient
+from agentworld_operator.leadership import Leadership
+from agentworld_operator.managed_world import ManagedWorld
+from agentworld_operator.modules.reconcile import reconcile_modules
+from agentworld_operator.poller import Poller
+from agentworld_operator.queue import Priority, WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
 from agentworld_operator.reconcile.ledger_access import LedgerAccess
+from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.report import report_failure
-from agentworld_operator.reconcile.world import Outcome, needs_reconcile, reconcile_world
-from agentworld_operator.resources.objects import Object, digest_of, label, uid_of
+from agentworld_operator.reconcile.world import FOLLOW_UP_SECONDS, reconcile_world
+from agentworld_operator.resources.objects import Object, uid_of
+from agentworld_operator.runner import Runner
 
 log = logging.getLogger(__name__)
-
-BLOCK_STATUS_INTERVAL_SECONDS = 10.0
-"""The minimum time between reconciles of a World whose only change is new blocks. Each one writes the status."""
 
 STUCK_SECONDS = 180.0
 """The liveness probe fails if a World is overdue and no reconcile at all has finished for this long.
@@ -57,7 +60,11 @@ REPORT_TIMEOUT_SECONDS = 20.0
 Added to the reconcile timeout, it stays below STUCK_SECONDS.
 """
 
-LIST_RETRY_SECONDS = 5.0
+MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 5.0, 60.0
+"""The limits of the interval at which a waiting World is reconciled. It grows with the time since the last change."""
+
+MODULE_RESYNC_SECONDS = 900.0
+"""The interval at which unchanged modules are reconciled. Each run lists their records, which are not cached."""
 
 
 def monotonic() -> float:
@@ -65,113 +72,102 @@ def monotonic() -> float:
     return time.monotonic()
 
 
-class _LastReconcile(NamedTuple):
-    """The outcome of a World's last successful reconcile, and the monotonic time in seconds at which it finished."""
-
-    outcome: Outcome
-    finished_at: float
-
-
-class Scope:
-    """One watched namespace, or the whole cluster, with the state of its lists and watches."""
-
-    def __init__(self, namespace: str | None):
-        self.namespace = namespace
-        self.watches = WatchMemory()
-        self.readable = asyncio.Event()
-        """Set by a successful list, and cleared when access is denied. The watches start only while it is set."""
-        self.restart_watches = asyncio.Event()
-        self.kinds: tuple[str, ...] = OWN_KINDS
-        """The custom resources to watch. An optional kind is left out while its CRD or its permission is missing."""
-        self.error = ""
-        """Why the last list failed; empty if it succeeded."""
-        self.checked_at: float | None = None
-        """The time at which the watches were last checked for missed events, by comparing them with a fresh list."""
-
-    def __str__(self) -> str:
-        return f"namespace {self.namespace}" if self.namespace else "all namespaces"
-
-
 class Controller:
     """Schedules the reconciles of all Worlds in the watched namespaces, and provides data for probes and metrics."""
 
-    def __init__(self, context: Context, *, clock: Callable[[], float] = monotonic):
+    def __init__(self, kube: ApiClient, context: Context, *, clock: Callable[[], float] = monotonic):
         self._context = context
         self._settings = settings = context.settings
-        self.queue: WorkQueue[WorldKey] = WorkQueue(clock=clock, group_of=lambda key: key.namespace)
-        self.scopes = {namespace: Scope(namespace) for namespace in settings.namespaces or (None,)}
         self._clock = clock
-        self._last_reconciles: dict[WorldKey, _LastReconcile] = {}
-        """The last successful reconcile of each World that this operator manages."""
-        self._contexts: dict[WorldKey, Context] = {}
-        self._known_keys: set[WorldKey] = set()
-        """The Worlds that have been queued and are not known to be deleted, even if another operator manages them."""
-        self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
-        self.leadership = Leadership(context.kube, self._name, self, clock=clock)
-        self._modules = ModuleController(context, self.leadership, access_to=self._ledger_access, clock=clock)
-        self._agent_keys = AgentKeyController(context, self.leadership, access_to=self._ledger_access, clock=clock)
-        self._failing_since: dict[WorldKey, float] = {}
-        self._polling: set[WorldKey] = set()
-        self._has_listed = False
-        self.polls = 0
-        self.watch_events = 0
+        self.queue: WorkQueue[WorldKey] = WorkQueue(clock=clock, group_of=lambda key: key.namespace)
+        self.caches = Caches(
+            kube=kube,
+            objects=ObjectCache(self._on_change),
+            references=ReferenceCache(self._on_change),
+            lists=asyncio.Semaphore(MAX_LISTS),
+            has_listed=asyncio.Event(),
+            restart_watches=asyncio.Event(),
+        )
+        self.scopes = {namespace: Scope(namespace, self.caches, self) for namespace in settings.namespaces or (None,)}
+        self.leadership = Leadership(kube, settings, self, clock=clock)
+        self._runner = runner = Runner(caches=self.caches, leadership=self.leadership, scope_of=self._scope_of)
+        self.modules = GovernedQueue(
+            "WorldModule", self._reconcile_modules, runner=runner, context=context, clock=clock
+        )
+        self.agent_keys = GovernedQueue("AgentKey", self._reconcile_keys, runner=runner, context=context, clock=clock)
+        self._known: dict[str, set[str]] = {}
+        """The names of the queued Worlds that are not known to be deleted, by namespace, whoever manages them."""
+        self._postponed: dict[WorldKey, Priority] = {}
+        """The Worlds whose reconcile waits for a Lease or for the cache."""
+        self._managed: dict[WorldKey, ManagedWorld] = {}
+        self.poller = Poller(self._managed, self.queue, runner=runner, settings=settings, clock=clock)
 
-    def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> None:
-        """Handle a watch event: queue a reconcile of the object's World if the change is relevant.
+    async def run(self) -> None:
+        """Run leader election, the workers, the lists and the polls until cancelled, then release the Lease."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.leadership.run())
+                workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
+                group.create_task(self.queue.run(self.reconcile, workers=workers, detach_seconds=detach_seconds))
+                group.create_task(self.modules.run())
+                group.create_task(self.agent_keys.run())
+                for scope in self.scopes.values():
+                    group.create_task(scope.run(self._settings.relist_seconds))
+                group.create_task(self.poller.run())
+        finally:
+            await self.leadership.election.release()
+
+    # Callbacks of the watches, the caches and leader election
+
+    def on_event(self, kind: str, event: str, obj: Object) -> None:
+        """Handle a watch event of a custom resource.
 
         If a World with ``deletionPolicy: Delete`` was deleted, also record that its remaining objects must be deleted.
+        Only the event has the World's final policy. The cached one may be outdated.
         """
-        self.watch_events += 1
-        scope = self.scopes.get(None) or self.scopes.get(obj["metadata"].get("namespace"))
+        scope = self._scope_of(obj["metadata"]["namespace"])
         if scope is None:
             return
-        key = scope.watches.on_event(kind, event, obj)
         deletes_data = (
             kind == "World" and event == "DELETED" and (obj.get("spec") or {}).get("deletionPolicy") == "Delete"
         )
         # With ``kubectl delete --cascade=orphan`` the user keeps all objects, regardless of the policy.
         if deletes_data and "orphan" not in (obj["metadata"].get("finalizers") or []):
             self._context.pending_cleanups.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
-        if key is not None:
-            self.queue.add(key)
-            if kind in ("World", "AgentKey"):
-                self._agent_keys.request_check(key, is_urgent=kind == "AgentKey")
+            self._on_change(WorldKey(obj["metadata"]["namespace"], obj["metadata"]["name"]), Priority.EDIT)
+        scope.on_event(kind, event, obj)
 
-    async def run(self) -> None:
-        """Run leader election, the workers, the relists and the polls until cancelled, then release the Leases."""
-        try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self.leadership.run())
-                workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
-                group.create_task(self.queue.run(self._reconcile, workers=workers, detach_seconds=detach_seconds))
-                group.create_task(self._modules.run())
-                group.create_task(self._agent_keys.run())
-                for scope in self.scopes.values():
-                    group.create_task(self._relist_forever(scope))
-                group.create_task(self._poll_forever())
-        finally:
-            await self.leadership.release()
+    def on_lease_event(self, lease: Object) -> None:
+        """Pass the change of a namespace's Lease to leader election."""
+        self.leadership.on_lease_event(lease)
+
+    def on_synced(self, scope: Scope) -> None:
+        """Queue the Worlds of a scope that have waited for its caches."""
+        self._resume(scope.namespace)
+
+    def on_abandoned(self, scope: Scope) -> None:
+        """Stop the polls and give up the Leases of a scope until it can be listed again."""
+        for namespace in [namespace for namespace in self._known if scope.namespace in (None, namespace)]:
+            for name in [*self._known[namespace]]:
+                self._forget(WorldKey(namespace, name))
 
     def has_worlds(self, namespace: str) -> bool:
-        """Return whether a World of this namespace has been queued and is not known to be deleted.
+        """Return whether a World of this namespace has been queued and is not known to be deleted."""
+        return namespace in self._known
 
-        Leader election uses this to decide whether the namespace needs a Lease.
-        """
-        return any(key.namespace == namespace for key in self._known_keys)
-
-    def on_lease_acquired(self, namespace: str) -> None:
-        """Queue all known Worlds of a namespace whose Lease this operator has just acquired."""
-        for key in self._known_keys:
-            if key.namespace == namespace:
-                self.queue.add(key)
-                self._agent_keys.request_check(key)
+    def on_leading(self, namespace: str | None) -> None:
+        """Queue the Worlds that have waited for a Lease, and those that another operator may have changed."""
+        self._resume(namespace)
+        for key, world in self._managed.items():
+            if namespace in (None, key.namespace) and world.term != self.leadership.term(key.namespace):
+                self.queue.add(key, priority=Priority.RESYNC)
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
         """Warn, in the log and in an Event on each World, that the operator ``other`` manages the namespace."""
         message = (
-            f"operator {other} manages namespace {namespace} and holds its Lease {LEASE}. Operator {self._name} also"
-            " watches this namespace, but makes no changes in it. Uninstall one of the operators, or give them"
-            " different watchNamespaces"
+            f"operator {other} manages namespace {namespace} and holds its Lease {LEASE}. Operator"
+            f" {self._settings.identity} also watches this namespace, but makes no changes in it. Uninstall one of the"
+            " operators, or give them different watchNamespaces"
         )
         log.warning("%s", message)
         await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, message)
@@ -179,14 +175,180 @@ class Controller:
     async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
         """Post a warning Event on each World of a namespace for which the Lease requests keep failing."""
         message = (
-            f"operator {self._name} failed to acquire Lease {LEASE}, so changes are not applied and the status is"
-            f" outdated: {error}. Check the namespace's quota, its admission policies and the operator's RoleBinding"
+            f"operator {self._settings.identity} failed to acquire Lease {LEASE}, so changes are not applied and the"
+            f" status is outdated: {error}. Check the namespace's quota, its admission policies and the operator's"
+            " RoleBinding"
         )
         await self._warn_worlds(namespace, reasons.RECONCILE_FAILED, message)
 
     async def _warn_worlds(self, namespace: str, reason: str, message: str) -> None:
-        for world in await self._context.kube.find("World", namespace):
-            await post_event(self._context, world, EventRecord(reason, message, type=WARNING))
+        for name in sorted(self._known.get(namespace, ())):
+            if (world := self.caches.objects.get("World", namespace, name)) is not None:
+                await post_event(self._context, world, EventRecord(reason, message, type=WARNING))
+
+    def _scope_of(self, namespace: str) -> Scope | None:
+        return self.scopes.get(None) or self.scopes.get(namespace)
+
+    def _on_change(self, key: WorldKey, priority: Priority) -> None:
+        if key.name not in self._known.get(key.namespace, ()):
+            if not self._has_resources(key):
+                return  # a retained Secret of a deleted World, for example
+            self._known.setdefault(key.namespace, set()).add(key.name)
+        if (scope := self._scope_of(key.namespace)) is not None:
+            scope.start_informers()
+        self.queue.add(key, priority=priority)
+        if priority == Priority.REVOCATION and self._ledger_of(key) and self.caches.objects.has("AgentKey", key):
+            self.agent_keys.queue.add(key, priority=priority)  # a ban does not wait for the World's reconcile
+
+    def _has_resources(self, key: WorldKey) -> bool:
+        return any(self.caches.objects.has(kind, key) for kind in OWN_KINDS)
+
+    def _resume(self, namespace: str | None) -> None:
+        for key in [key for key in self._postponed if namespace in (None, key.namespace)]:
+            self.queue.add(key, priority=self._postponed.pop(key))
+
+    def _forget(self, key: WorldKey) -> None:
+        """Drop all memory of a World that is gone."""
+        self._managed.pop(key, None)
+        self._postponed.pop(key, None)
+        for kind in OWN_KINDS:
+            self.caches.references.keep_only(Reader(key, kind), ())
+        self._known.get(key.namespace, set()).discard(key.name)
+        if not self._known.get(key.namespace):
+            self._known.pop(key.namespace, None)
+            self.leadership.review(key.namespace)
+
+    # Reconciles
+
+    async def reconcile(self, key: WorldKey) -> None:
+        """Reconcile a World and schedule its next reconcile, or postpone it until the Lease and the cache are ready."""
+        priority, scope = self.queue.priority_of(key), self._scope_of(key.namespace)
+        if scope is None or key.name not in self._known.get(key.namespace, ()):
+            return
+        # An edit will be written, which needs a fresh read anyway. It therefore need not wait for the caches.
+        is_edit = priority >= Priority.EDIT
+        term = await self.leadership.claim(key.namespace) if is_edit or scope.is_synced else None
+        if term is None:
+            self._postponed[key] = max(priority, self._postponed.get(key, priority))
+            return
+        self._postponed.pop(key, None)
+        world = self._managed.get(key)
+        if world is None or world.term != term:
+            world = self._managed[key] = ManagedWorld(self._context.with_empty_caches(), term)
+        try:
+            outcome = await self._reconcile_or_report(key, world, fresh=is_edit or world.is_slow)
+        except NotLeading as error:
+            log.warning("%s: aborting the reconcile: %s", key, error)
+            self.queue.add(key, delay=FOLLOW_UP_SECONDS, priority=priority)
+            return
+        except Exception:
+            if self._keeps_failing(world):
+                self.modules.queue.add(key)  # their statuses must show the failure too
+                self.agent_keys.queue.add(key)
+            raise
+        previous, world.outcome = world.outcome, outcome
+        has_changed = priority >= Priority.CHANGE or (previous is not None and _differs(previous, outcome))
+        if has_changed:
+            world.changed_at = self._clock()
+        self.poller.schedule(world)
+        self._queue_governed(key, world, priority, has_changed=has_changed)
+        if outcome.exists or self._has_resources(key):
+            self._schedule_next(key, world, outcome, priority)
+        else:
+            self._forget(key)
+
+    async def _reconcile_or_report(self, key: WorldKey, world: ManagedWorld, *, fresh: bool) -> Outcome:
+        """Reconcile a World. If that keeps failing, report it in the status, which would otherwise still show Ready."""
+        started = self._clock()
+        try:
+            outcome = await self._reconcile_in_time(key, world, fresh=fresh)
+        except NotLeading:
+            raise
+        except Exception as error:
+            world.is_slow = isinstance(error, ReconcileTimeout)
+            if world.failing_since is None:
+                world.failing_since = started
+            if self._keeps_failing(world):
+                await self._report_failure(key, world, describe_error(error))
+            raise
+        world.failing_since, world.is_slow = None, False
+        return outcome
+
+    async def _reconcile_in_time(self, key: WorldKey, world: ManagedWorld, *, fresh: bool) -> Outcome:
+        """Reconcile a World, and raise ReconcileTimeout if that takes longer than the configured timeout."""
+        seconds = self._settings.reconcile_timeout_seconds
+        limit = asyncio.timeout(seconds)
+        try:
+            async with limit:
+                return await self._runner.run(
+                    lambda context: reconcile_world(context, *key),
+                    world.context,
+                    reader=Reader(key, "World"),
+                    term=world.term,
+                    fresh=fresh,
+                )
+        except TimeoutError:
+            if not limit.expired():
+                raise  # the timeout of one step, whose traceback the log must show
+            remedy = "check the API server, its admission webhooks, and the World's nodes and bucket"
+            raise ReconcileTimeout(f"the reconcile did not finish within {seconds:g} s", remedy=remedy) from None
+
+    async def _report_failure(self, key: WorldKey, world: ManagedWorld, cause: str) -> None:
+        try:
+            async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
+                await self._runner.run(
+                    lambda context: report_failure(context, *key, cause),
+                    world.context,
+                    reader=Reader(key, "Validator"),
+                    term=world.term,
+                )
+        except (KubernetesError, TimeoutError, NotLeading) as error:
+            log.warning("%s: failed to record the reconcile error in the status: %r", key, error)
+
+    def _keeps_failing(self, world: ManagedWorld) -> bool:
+        return world.failing_since is not None and self._clock() - world.failing_since >= FAILING_SECONDS
+
+    def _schedule_next(self, key: WorldKey, world: ManagedWorld, outcome: Outcome, priority: Priority) -> None:
+        """Queue a World for the time at which it has asked to be reconciled, or else for its resync."""
+        delays = [] if outcome.requeue_seconds is None else [outcome.requeue_seconds]
+        if outcome.is_waiting:
+            delays.append(min(max((self._clock() - world.changed_at) / 4, MIN_WAIT_SECONDS), MAX_WAIT_SECONDS))
+        resync_seconds = self._settings.relist_seconds * random.uniform(1, 2)  # noqa: S311 - spreads the Worlds
+        if not delays or min(delays) > resync_seconds:
+            self.queue.add(key, delay=resync_seconds, priority=Priority.RESYNC)
+            return
+        # A revocation takes several reconciles, and the later ones are as urgent as the first.
+        is_follow_up = outcome.requeue_seconds == FOLLOW_UP_SECONDS and priority >= Priority.EDIT
+        self.queue.add(key, delay=min(delays), priority=priority if is_follow_up else Priority.TIMER)
+
+    def _queue_governed(self, key: WorldKey, world: ManagedWorld, priority: Priority, *, has_changed: bool) -> None:
+        """Queue the WorldModules and the AgentKeys of a World after its reconcile, unless nothing concerns them."""
+        if has_changed or self._clock() >= world.modules_at:
+            world.modules_at = self._clock() + MODULE_RESYNC_SECONDS
+            self.modules.queue.add(key, priority=priority)
+        if world.has_unsettled_keys or priority >= Priority.EDIT or self.caches.objects.has("AgentKey", key):
+            self.agent_keys.queue.add(key, priority=priority)
+
+    def _ledger_of(self, key: WorldKey) -> LedgerAccess | None:
+        world = self._managed.get(key)
+        return None if world is None or world.outcome is None else world.outcome.ledger
+
+    async def _reconcile_modules(self, context: Context, key: WorldKey) -> float | None:
+        return await reconcile_modules(context, key.namespace, world_name=key.name, access=self._ledger_of(key))
+
+    async def _reconcile_keys(self, context: Context, key: WorldKey) -> float | None:
+        world = self._managed.get(key)
+        if world is None:
+            return None
+        outcome = await reconcile_agent_keys(
+            context, key.namespace, world_name=key.name, access=self._ledger_of(key), assigner=world.assigner
+        )
+        world.has_unsettled_keys = not outcome.is_settled
+        if outcome.is_settled:
+            world.assigner = KeyAssigner()  # a later request may repeat a refused action
+        return outcome.requeue_seconds
+
+    # Probes and metrics
 
     def liveness_error(self) -> str | None:
         """Return why the operator needs a restart (its workers are stuck), or None if it is healthy."""
@@ -199,7 +361,7 @@ class Controller:
 
     def readiness_error(self) -> str | None:
         """Return why the operator is not ready, or None once it has listed the resources of at least one scope."""
-        if self._has_listed:
+        if self.caches.has_listed.is_set():
             return None
         errors = [scope.error for scope in self.scopes.values() if scope.error]
         return "; ".join(["the resources have not been listed yet", *errors])
@@ -213,358 +375,41 @@ class Controller:
     @property
     def deaf_kinds(self) -> set[str]:
         """The resource kinds whose Kubernetes watch has failed to deliver a change in at least one namespace."""
-        return {kind for scope in self.scopes.values() for kind in scope.watches.deaf}
+        return {kind for scope in self.scopes.values() for kind in scope.missed.deaf}
 
     @property
-    def worlds(self) -> int:
-        """The number of existing Worlds that this operator manages and has reconciled."""
-        return len(self._last_reconciles)
+    def watch_events(self) -> int:
+        """The number of watch events that have arrived."""
+        return sum(scope.watch_events for scope in self.scopes.values())
+
+    @property
+    def outcomes(self) -> dict[str, Outcome]:
+        """The last successful reconcile of each existing World that this operator manages, by ``namespace/name``."""
+        return {name: world.outcome for name, world in self._led.items() if world.outcome and world.outcome.exists}
 
     @property
     def degraded_reasons(self) -> dict[str, str]:
         """The condition reason of each World that is invalid, degraded or fails to reconcile, by ``namespace/name``."""
-        reason_by_key = {key: last.outcome.degraded_reason for key, last in self._last_reconciles.items()}
-        reason_by_key |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
-        return {f"{key.namespace}/{key.name}": reason for key, reason in reason_by_key.items() if reason}
-
-    @property
-    def unconfirmed(self) -> int:
-        """The number of revoked keys, across all Worlds, whose revocation some node has not confirmed."""
-        return sum(last.outcome.unconfirmed for last in self._last_reconciles.values())
-
-    @property
-    def outdated(self) -> dict[str, int]:
-        """The number of validators and Deployments that still await a rollout, by ``namespace/name`` of their World.
-
-        Worlds that have none are omitted.
-        """
-        counts = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._last_reconciles.items()}
-        return {world: count for world, count in counts.items() if count}
+        by_name = {name: outcome.degraded_reason for name, outcome in self.outcomes.items()}
+        by_name |= {name: reasons.RECONCILE_FAILED for name, world in self._led.items() if self._keeps_failing(world)}
+        return {name: reason for name, reason in by_name.items() if reason}
 
     @property
     def event_counts(self) -> Mapping[str, int]:
         """The number of Kubernetes Events that reconciles have emitted for Worlds, by reason."""
         return self._context.event_counts
 
-    async def relist(self, namespace: str | None = None) -> None:
-        """List the custom resources of a watched namespace (None for the whole cluster) and queue every World.
-
-        This covers lost watch events. A failure is logged and recorded in the scope, but not raised.
-        """
-        scope = self.scopes[namespace]
-        try:
-            listed = {kind: await self._list(scope, kind) for kind in REQUIRED_KINDS}
-            listed |= await self._list_optional(scope)
-        except Exception as error:
-            message = f"failed to list resources in {scope}: {describe_error(error)}"
-            if message != scope.error:
-                remedy = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
-                is_internal = not isinstance(error, AgentWorldError)
-                log.warning("%s. Retrying; if this persists, %s", message, remedy, exc_info=is_internal)
-            scope.error = message
-            return
-        if scope.error:
-            log.info("listing resources in %s succeeded again", scope)
-        scope.error = ""
-        self._has_listed = True
-        scope.readable.set()
-        self._check_watches(scope, listed)
-        # Also queue the Worlds that were not listed. They may have been deleted without a watch event.
-        for key in self._known_worlds(scope):
-            self.queue.add(key)
-
-    async def _list(self, scope: Scope, kind: str) -> list[Object]:
-        """List the objects of one kind in a scope, queue their Worlds, and return the objects."""
-        try:
-            resources = await self._context.kube.find(kind, scope.namespace)
-        except KubernetesError as error:
-            # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
-            if kind == "World" and error.status in (403, 404):
-                self._abandon(scope)
-            raise
-        for obj in resources:
-            if (key := world_of(kind, obj)) is not None:
-                self.queue.add(key)
-                if kind == "AgentKey":
-                    self._agent_keys.request_check(key)
-        return resources
-
-    async def _list_optional(self, scope: Scope) -> dict[str, list[Object]]:
-        """List the WorldModules and AgentKeys of a scope, by kind, and watch each kind only while that works.
-
-        The CRDs and roles may be managed apart from the chart, and be older. Worlds must be served all the same.
-        """
-        listed, watched = {}, []
-        for kind in PROPOSAL_KINDS:
-            try:
-                listed[kind] = await self._list(scope, kind)
-            except KubernetesError as error:
-                remedy = "if this persists, install the CRDs and roles of this version of the chart"
-                log.warning("failed to list the %ss in %s: %s; %s", kind, scope, error, remedy)
-                if error.is_rejection:
-                    scope.watches.check(kind, [])
-                elif kind in scope.kinds:
-                    watched.append(kind)
-            else:
-                watched.append(kind)
-        kinds = (*REQUIRED_KINDS, *watched)
-        if kinds != scope.kinds:
-            scope.kinds = kinds
-            scope.restart_watches.set()
-        return listed
-
-    def _abandon(self, scope: Scope) -> None:
-        """Stop the watches, polls and Lease renewals of a scope until it can be listed again."""
-        scope.readable.clear()
-        scope.restart_watches.set()
-        scope.watches = WatchMemory()
-        for key in self._known_worlds(scope):
-            self._forget(key)
-            self._known_keys.discard(key)
-
-    def _known_worlds(self, scope: Scope) -> list[WorldKey]:
-        return [key for key in self._known_keys if scope.namespace in (None, key.namespace)]
-
-    def _check_watches(self, scope: Scope, listed: Mapping[str, list[Object]]) -> None:
-        """Restart the watches of a namespace (or of the whole cluster) if a fresh list shows that they missed changes.
-
-        ``listed`` has the listed objects by kind. The check runs at most once per relist interval.
-        """
-        now = self._clock()
-        if scope.checked_at is not None and now - scope.checked_at < self._settings.relist_seconds:
-            return  # A retry follows within seconds, when the events may still be in flight.
-        scope.checked_at = now
-        for kind, objects in listed.items():
-            scope.watches.check(kind, objects)
-        if scope.watches.deaf:
-            log.warning("the watch of %s in %s has missed changes, restarting it", ", ".join(scope.watches.deaf), scope)
-            scope.restart_watches.set()
-
-    async def poll(self) -> None:
-        """Poll the nodes of every managed World once, and queue the Worlds whose observed state has changed."""
-        self.polls += 1
-        for key in [key for key in self._last_reconciles if self.leadership.term(key.namespace) is None]:
-            del self._last_reconciles[key]  # the new leader of the namespace polls these nodes
-        await asyncio.gather(*(self._poll_world(key, last) for key, last in list(self._last_reconciles.items())))
-
-    async def _reconcile(self, key: WorldKey) -> float | None:
-        """Reconcile a World if this operator holds its namespace's Lease, and otherwise try to acquire the Lease.
-
-        Return the delay in seconds until the next reconcile, or None if none needs to be scheduled.
-        """
-        self._known_keys.add(key)
-        term = self.leadership.term(key.namespace)
-        if term is None:
-            # The World is queued again when we acquire the Lease.
-            self._forget(key)
-            self.leadership.join(key.namespace)
-            return None
-        context = self._contexts.setdefault(key, self._context.with_empty_caches())
-        try:
-            with fenced(functools.partial(self.leadership.check, key.namespace, term)):
-                outcome = await self._reconcile_or_report(context, key)
-        except NotLeading as error:
-            log.warning("%s: aborting the reconcile: %s", key, error)
-            return 0.0
-        except Exception:
-            if self._keeps_failing(key):
-                self._modules.queue.add(key)  # their statuses must show the failure too
-                self._agent_keys.on_world_reconciled(key)
-            raise
-        self._modules.queue.add(key)
-        self._agent_keys.on_world_reconciled(key)
-        if outcome.exists:
-            self._last_reconciles[key] = _LastReconcile(outcome, self._clock())
-        else:
-            self._forget(key)
-            self._known_keys.discard(key)
-        return outcome.requeue_seconds
-
-    async def _reconcile_or_report(self, context: Context, key: WorldKey) -> Outcome:
-        """Reconcile a World. If that keeps failing, report it in the status, which would otherwise still show Ready."""
-        started = self._clock()
-        try:
-            outcome = await self._reconcile_in_time(context, key)
-        except NotLeading:
-            raise
-        except Exception as error:
-            self._failing_since.setdefault(key, started)
-            if self._keeps_failing(key):
-                try:
-                    async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
-                        await report_failure(context, key.namespace, key.name, describe_error(error))
-                except (KubernetesError, TimeoutError) as report_error:
-                    log.warning("%s: failed to record the reconcile error in the status: %r", key, report_error)
-            raise
-        self._failing_since.pop(key, None)
-        return outcome
-
-    async def _reconcile_in_time(self, context: Context, key: WorldKey) -> Outcome:
-        """Reconcile a World, and raise ReconcileTimeout if that takes longer than the configured timeout."""
-        seconds = self._settings.reconcile_timeout_seconds
-        limit = asyncio.timeout(seconds)
-        try:
-            async with limit:
-                return await reconcile_world(context, key.namespace, key.name)
-        except TimeoutError:
-            if not limit.expired():
-                raise  # the timeout of one step, whose traceback the log must show
-            remedy = "check the API server, its admission webhooks, and the World's nodes and bucket"
-            raise ReconcileTimeout(f"the reconcile did not finish within {seconds:g} s", remedy=remedy) from None
-
-    def _keeps_failing(self, key: WorldKey) -> bool:
-        return key in self._failing_since and self._clock() - self._failing_since[key] >= FAILING_SECONDS
-
-    def _ledger_access(self, namespace: str, name: str) -> LedgerAccess | None:
-        last = self._last_reconciles.get(WorldKey(namespace, name))
-        return None if last is None else last.outcome.ledger
-
-    def _forget(self, key: WorldKey) -> None:
-        self._failing_since.pop(key, None)
-        self._last_reconciles.pop(key, None)
-        self._contexts.pop(key, None)
-        self._agent_keys.forget(key)
-
-    async def _poll_world(self, key: WorldKey, last: _LastReconcile) -> None:
-        """Poll one World, and queue it if its observed state differs from that of its last reconcile."""
-        context = self._contexts.get(key)
-        new_blocks_count = self._clock() >= last.finished_at + BLOCK_STATUS_INTERVAL_SECONDS
-        if context is None or key in self._polling:  # the World was just deleted, or its last poll is running
-            return
-        self._polling.add(key)
-        try:
-            if (
-                await needs_reconcile(context, last.outcome, blocks=new_blocks_count)
-                and self._last_reconciles.get(key) is last
-            ):
-                self.queue.add(key)
-        except Exception as error:
-            log.warning("%s: failed to poll the nodes: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
-            # A reconcile reads the same sources, and reports a persistent failure in the World's status.
-            self.queue.add(key, delay=FAILING_SECONDS)
-        finally:
-            self._polling.remove(key)
-
-    async def _relist_forever(self, scope: Scope) -> None:
-        interval = self._settings.relist_seconds
-        while True:
-            await self.relist(scope.namespace)
-            await asyncio.sleep(min(LIST_RETRY_SECONDS, interval) if scope.error else interval)
-
-    async def _poll_forever(self) -> None:
-        # Rounds may overlap. If each waited for the previous one, the slowest World would delay all the others.
-        async with asyncio.TaskGroup() as rounds:
-            while True:
-                await asyncio.sleep(self._settings.poll_seconds)
-                rounds.create_task(self.poll())
-                rounds.create_task(self._modules.poll())
+    @property
+    def _led(self) -> dict[str, ManagedWorld]:
+        return {
+            f"{key.namespace}/{key.name}": world
+            for key, world in self._managed.items()
+            if self.leadership.term(key.namespace) == world.term
+        }
 
 
-# Filtering of watch events, and detection of watches that have stopped delivering them.
-#
-# An event is only a trigger: the reconcile reads the current state itself. Irrelevant events, such as our own status
-# patches and Lease renewals, are recognized by comparing a digest of the object's relevant fields.
-
-
-class WorldKey(NamedTuple):
-    """The namespace and name of a World resource, used as its key in the work queue."""
-
-    namespace: str
-    name: str
-
-    def __str__(self) -> str:
-        return f"world {self.namespace}/{self.name}"
-
-
-class WatchMemory:
-    """Tracks the watch events of a scope, to filter out irrelevant events and to detect missed ones.
-
-    It stores a digest and the resourceVersion of each object. ``deaf`` lists the kinds whose watch has missed an event.
-    """
-
-    def __init__(self) -> None:
-        self._digests: dict[tuple[str, str], tuple[object, ...]] = {}
-        self._versions: dict[tuple[str, str], str] = {}
-        self._suspects: dict[tuple[str, str], str] = {}
-        self.deaf: tuple[str, ...] = ()
-
-    def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> WorldKey | None:
-        """Record a watch event, and return the World to reconcile.
-
-        Return None if no relevant field of the object has changed, or if the object belongs to no World.
-        """
-        key = (kind, uid_of(obj))
-        digest = _digest(kind, obj)
-        has_changed = event == "DELETED" or self._digests.get(key) != digest
-        if event == "DELETED":
-            self._digests.pop(key, None)
-            self._versions.pop(key, None)
-        else:
-            self._digests[key] = digest
-            self._versions[key] = str(obj["metadata"].get("resourceVersion", ""))
-        return world_of(kind, obj) if has_changed else None
-
-    def check(self, kind: str, listed: Iterable[Mapping[str, Any]]) -> None:
-        """Compare a fresh list of one kind with the events seen so far, and update ``deaf``.
-
-        The event for a listed resourceVersion may still be in flight. It counts as missed only if the next check lists
-        the same version and the watch has still not delivered it.
-        """
-        has_missed_event = False
-        for obj in listed:
-            key, version = (kind, uid_of(obj)), str(obj["metadata"].get("resourceVersion", ""))
-            if self._versions.get(key) == version:
-                self._suspects.pop(key, None)
-            elif self._suspects.get(key) == version:
-                has_missed_event = True
-            else:
-                self._suspects[key] = version
-        other_kinds = tuple(name for name in self.deaf if name != kind)
-        self.deaf = (*other_kinds, kind) if has_missed_event else other_kinds
-
-
-def world_of(kind: str, obj: Mapping[str, Any]) -> WorldKey | None:
-    """Return the key of the World that an object belongs to, or None if the object does not refer to a World."""
-    namespace = str(obj["metadata"].get("namespace", ""))
-    if kind == "World":
-        return WorldKey(namespace, str(obj["metadata"]["name"]))
-    spec_world = str((obj.get("spec") or {}).get("world") or "")
-    name = spec_world if kind in OWN_KINDS else label(obj, WORLD_LABEL)
-    return WorldKey(namespace, name) if name else None
-
-
-def _digest(kind: str, obj: Mapping[str, Any]) -> tuple[object, ...]:
-    """Return the fields of an object whose change should trigger a reconcile, as a comparable tuple.
-
-    The resourceVersion, the status that the operator writes itself, and the renewal time of a Lease are left out.
-    """
-    metadata, status = obj["metadata"], obj.get("status") or {}
-    common = (
-        metadata.get("generation"),
-        metadata.get("deletionTimestamp"),
-        str(metadata.get("labels")),
-        str(metadata.get("annotations")),
-        str(metadata.get("finalizers")),
+def _differs(previous: Outcome, outcome: Outcome) -> bool:
+    return (previous.fingerprint.facts, previous.degraded_reason) != (
+        outcome.fingerprint.facts,
+        outcome.degraded_reason,
     )
-    if kind == "Lease":
-        spec = obj.get("spec") or {}
-        return (spec.get("holderIdentity"), spec.get("leaseTransitions"), metadata.get("deletionTimestamp"))
-    if kind == "Pod":
-        containers = [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]
-        waiting = [(item.get("state") or {}).get("waiting") for item in containers]
-        conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]
-        return (*common, phase_of(obj), status.get("podIP"), str(conditions), str(waiting))
-    if kind == "Deployment":
-        # The conditions show whether the Deployment can create its pods.
-        conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]
-        is_updating = not is_status_current(obj) or status.get("replicas", 0) > status.get("updatedReplicas", 0)
-        return (*common, str(conditions), is_updating)
-    if kind == "Service":
-        # The load balancer status holds the Service's external address.
-        return (*common, str(status.get("loadBalancer")))
-    if kind in ("Secret", "ConfigMap"):
-        return (*common, digest_of([obj.get("data"), obj.get("binaryData")]))
-    if kind in OWN_KINDS:
-        # If a user removes the status, it must be written again. The API server leaves its default in its place.
-        return (*common, bool(status.keys() - {"observedGeneration"}))
-    return common

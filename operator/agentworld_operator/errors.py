@@ -42,12 +42,20 @@ class ReconcileTimeout(AgentWorldError):
     code = "reconcile_timeout"
 
 
-class NotLeading(Exception):
-    """This operator has lost a namespace's Lease and must stop writing there, because another one may hold it now.
+class WriteBlocked(Exception):
+    """The fence has stopped a write, which ends the reconcile.
 
     It deliberately does not derive from AgentWorldError. Code that catches an error from a node or the API server and
     then continues must not catch this one.
     """
+
+
+class NotLeading(WriteBlocked):
+    """This operator has lost a Lease and must stop writing to a namespace, because another one may manage it now."""
+
+
+class NeedsFreshRead(WriteBlocked):
+    """A reconcile that reads from the cache wants to change something, and must start again from the API server."""
 
 
 def describe_error(error: Exception) -> str:

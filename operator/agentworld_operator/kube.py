@@ -11,9 +11,9 @@ import dataclasses
 import json
 import os
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 import aiohttp
 from kubernetes.aio import client, config
@@ -28,7 +28,14 @@ from agentworld_operator.resources.objects import MANAGER, Object, name_of
 _APPLY = "application/apply-patch+yaml"
 _MERGE = "application/merge-patch+json"
 _JSON = "application/json"
-_PAGE_SIZE = 500
+_METADATA = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+_METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+
+PAGE_SIZE = 200
+"""The number of objects in one response. Parsing a page blocks the event loop, and its objects take about 10 MB."""
+
+WATCH_SILENCE_SECONDS = 150
+"""A watch that delivers nothing for this long is ended. The API server sends a bookmark about once a minute."""
 
 
 @dataclass(frozen=True)
@@ -82,8 +89,80 @@ OPTIONAL_KINDS = ("Ingress", "HTTPRoute")
 """The child kinds that a cluster may lack, or that the operator may have no permission for."""
 
 
+@dataclass(frozen=True)
+class Query:
+    """The objects of one kind in a namespace (None for all namespaces) that match a label and a field selector."""
+
+    kind: str
+    namespace: str | None
+    labels: str = ""
+    fields: str = ""
+    metadata_only: bool = False
+    """Whether the API server sends only the metadata, and not the data of a Secret, for example."""
+
+    def __str__(self) -> str:
+        return f"{KINDS[self.kind].plural} in {describe_scope(self.namespace)}"
+
+    def parameters(self, **others: object) -> list[tuple[str, str]]:
+        """Return the URL parameters for the selectors and for ``others``, without the empty ones."""
+        values = {"labelSelector": self.labels, "fieldSelector": self.fields, **others}
+        return [(name, str(value)) for name, value in values.items() if value]
+
+
+def describe_scope(namespace: str | None) -> str:
+    """Return a watched namespace, or the whole cluster for None, as messages name it."""
+    return f"namespace {namespace}" if namespace else "all namespaces"
+
+
+class Page(NamedTuple):
+    """A part of a list, and the resourceVersion from which a watch continues that list."""
+
+    items: list[Object]
+    version: str
+
+
+class KubernetesApi(Protocol):
+    """The requests of a reconcile. ``ApiClient`` sends them, and ``cache.view`` answers some itself."""
+
+    async def get(self, kind: str, namespace: str, name: str) -> Object | None:
+        """Return an object, or None if it does not exist."""
+        ...
+
+    async def find(self, kind: str, namespace: str, *, labels: Mapping[str, str] | None = None) -> list[Object]:
+        """Return the objects of a kind that have the given labels."""
+        ...
+
+    async def create(self, obj: Object) -> Object:
+        """Create an object and return it as stored. Raise AlreadyExists if its name is taken."""
+        ...
+
+    async def apply(self, obj: Object) -> Object:
+        """Create or update an object with a forced server-side apply, and return the complete stored object."""
+        ...
+
+    async def patch(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
+        """Apply a JSON merge patch to an object, and return the updated object."""
+        ...
+
+    async def patch_status(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
+        """Apply a JSON merge patch to an object's status subresource, and return the updated object."""
+        ...
+
+    async def delete(self, kind: str, namespace: str, name: str, *, uid: str) -> None:
+        """Delete the object with this name and UID. Do nothing if it is already gone or has been replaced."""
+        ...
+
+    async def read_log(self, namespace: str, pod: str, *, container: str, limit: int) -> bytes:
+        """Return the first ``limit`` bytes of a container's log."""
+        ...
+
+    async def read_path(self, path: str) -> bytes:
+        """Return the content at a path that is not a resource, whatever its media type."""
+        ...
+
+
 @dataclass(frozen=True, kw_only=True)
-class KubernetesApi:
+class ApiClient:
     """An asynchronous client for one Kubernetes API server, which passes objects as plain dicts.
 
     A failed request raises KubernetesError, or its subclass AlreadyExists or Conflict. ``requests`` counts the requests
@@ -109,21 +188,49 @@ class KubernetesApi:
 
     async def find(self, kind: str, namespace: str | None, *, labels: Mapping[str, str] | None = None) -> list[Object]:
         """List all objects of a kind that have the given labels, in one namespace or, with None, in all namespaces."""
-        query = [("limit", str(_PAGE_SIZE))]
-        if labels:
-            query.append(("labelSelector", ",".join(f"{key}={value}" for key, value in sorted(labels.items()))))
-        items: list[Object] = []
-        token = ""
+        selector = ",".join(f"{key}={value}" for key, value in sorted((labels or {}).items()))
+        return [item async for page in self.pages(Query(kind, namespace, selector)) for item in page.items]
+
+    async def pages(self, query: Query) -> AsyncIterator[Page]:
+        """List objects one page at a time, so that the caller need not hold all of them in memory."""
+        kind, token = KINDS[query.kind], ""
+        # The API server omits apiVersion and kind from the items of a list.
+        type_meta = {"apiVersion": kind.api_version, "kind": query.kind}
         while True:
-            page = await self._request(
-                "GET", KINDS[kind].path(namespace), query=query + ([("continue", token)] if token else [])
-            )
-            # The API server omits apiVersion and kind from the items of a list.
-            type_meta = {"apiVersion": KINDS[kind].api_version, "kind": kind}
-            items += [{**type_meta, **item} for item in page.get("items") or []]
-            token = page.get("metadata", {}).get("continue", "")
+            parameters = query.parameters(limit=PAGE_SIZE, **{"continue": token})
+            page = await self._request("GET", kind.path(query.namespace), query=parameters)
+            metadata = page.get("metadata") or {}
+            yield Page([{**type_meta, **item} for item in page.get("items") or []], metadata.get("resourceVersion", ""))
+            token = metadata.get("continue", "")
             if not token:
-                return items
+                return
+
+    async def current_version(self, query: Query) -> str:
+        """Return the resourceVersion from which a watch delivers all future changes, without listing the objects."""
+        path = KINDS[query.kind].path(query.namespace)
+        page = await self._request("GET", path, query=query.parameters(limit=1), accept=_METADATA_LIST)
+        return str(page["metadata"]["resourceVersion"])
+
+    async def watch(self, query: Query, version: str, *, seconds: int) -> AsyncIterator[tuple[str, Object]]:
+        """Yield the type and the object of each event after ``version``, for up to ``seconds``.
+
+        Raise KubernetesError if the watch fails. Its status is 410 if the API server has discarded these events.
+        """
+        path = KINDS[query.kind].path(query.namespace)
+        parameters = query.parameters(
+            watch="true", allowWatchBookmarks="true", resourceVersion=version, timeoutSeconds=seconds
+        )
+        accept = _METADATA if query.metadata_only else _JSON
+        timeout = aiohttp.ClientTimeout(total=None, sock_read=WATCH_SILENCE_SECONDS)
+        with _translate_errors("GET", path):
+            async with asyncio.timeout(self.timeout_seconds):
+                response = await self._open("GET", path, timeout, query=parameters, accept=accept)
+            async with response:
+                async for line in _read_lines(response.content):
+                    event = json.loads(line)
+                    if event["type"] == "ERROR":
+                        raise _error_from_response("GET", path, event["object"]["code"], json.dumps(event["object"]))
+                    yield event["type"], event["object"]
 
     async def create(self, obj: Object) -> Object:
         """Create an object and return it as stored. Raise AlreadyExists if its name is taken."""
@@ -142,11 +249,18 @@ class KubernetesApi:
         path = KINDS[kind].path(namespace, name)
         return await self._request("PATCH", path, body=dict(patch), query=query, content_type=_MERGE)
 
-    async def patch_status(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
-        """Apply a JSON merge patch to an object's status subresource, and return the updated object."""
-        query = [("fieldManager", MANAGER)]
+    async def patch_status(
+        self, kind: str, namespace: str, name: str, patch: Mapping[str, Any], version: str = ""
+    ) -> Object:
+        """Apply a JSON merge patch to an object's status subresource, and return the updated object.
+
+        Raise Conflict if ``version`` is given and is not the object's resourceVersion.
+        """
+        body: Object = {"status": dict(patch)}
+        if version:
+            body["metadata"] = {"resourceVersion": version}
         path = KINDS[kind].path(namespace, name, "status")
-        return await self._request("PATCH", path, body={"status": dict(patch)}, query=query, content_type=_MERGE)
+        return await self._request("PATCH", path, body=body, query=[("fieldManager", MANAGER)], content_type=_MERGE)
 
     async def delete(self, kind: str, namespace: str, name: str, *, uid: str) -> None:
         """Delete the object with this name and UID. Do nothing if it is already gone or has been replaced."""
@@ -173,37 +287,57 @@ class KubernetesApi:
         parsed = json.loads(await self._send(method, path, **options))
         return parsed if isinstance(parsed, dict) else {}
 
-    async def _send(
+    async def _send(self, method: str, path: str, **options: Any) -> bytes:
+        """Send one request with the options of ``_open``, and return the response body."""
+        with _translate_errors(method, path):
+            # The client's own timeout covers only one attempt, and it retries whenever a response asks it to. The outer
+            # timeout limits the total time.
+            async with asyncio.timeout(self.timeout_seconds):
+                response = await self._open(method, path, aiohttp.ClientTimeout(total=self.timeout_seconds), **options)
+                return await response.read()
+
+    async def _open(
         self,
         method: str,
         path: str,
+        limits: aiohttp.ClientTimeout,
         *,
         body: dict[str, Any] | None = None,
         query: list[tuple[str, str]] | None = None,
         content_type: str = _JSON,
         accept: str = _JSON,
-    ) -> bytes:
-        """Send one request and return the response body. Raise KubernetesError on any failure or timeout."""
+    ) -> aiohttp.ClientResponse:
+        """Send one request, and return the response before its body is read. Raise KubernetesError unless it is 2xx."""
         self.requests[method] += 1
         headers = {"Accept": accept, "Content-Type": content_type}
-        try:
-            request = await self.connection.param_serialize(
-                method, path, query_params=query or [], header_params=headers, body=body, auth_settings=["BearerToken"]
-            )
-            # The client's own timeout covers only one attempt, and it retries whenever a response asks it to. The outer
-            # timeout limits the total time.
-            async with asyncio.timeout(self.timeout_seconds):
-                response = await self.connection.call_api(
-                    *request, _request_timeout=aiohttp.ClientTimeout(total=self.timeout_seconds)
-                )
-                data = await response.read()
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise KubernetesError(f"{method} {path}: no response from the API server ({error})", status=0) from error
-        except ApiException as error:
-            raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
+        request = await self.connection.param_serialize(
+            method, path, query_params=query or [], header_params=headers, body=body, auth_settings=["BearerToken"]
+        )
+        response: aiohttp.ClientResponse = (await self.connection.call_api(*request, _request_timeout=limits)).response
         if not 200 <= response.status <= 299:
-            raise _error_from_response(method, path, response.status, data.decode(errors="replace"))
-        return bytes(data)
+            raise _error_from_response(method, path, response.status, (await response.read()).decode(errors="replace"))
+        return response
+
+
+@contextlib.contextmanager
+def _translate_errors(method: str, path: str) -> Iterator[None]:
+    """Raise KubernetesError for any failure or timeout of a request."""
+    try:
+        yield
+    except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        raise KubernetesError(f"{method} {path}: no response from the API server ({error})", status=0) from error
+    except ApiException as error:
+        raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
+
+
+async def _read_lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:
+    """Yield the complete lines of a response, however long they are, until it ends or falls silent."""
+    rest = b""
+    with contextlib.suppress(aiohttp.SocketTimeoutError):
+        async for chunk in stream.iter_any():
+            *lines, rest = (rest + chunk).split(b"\n")
+            for line in filter(None, lines):
+                yield line
 
 
 def _error_from_response(method: str, path: str, status: int, body: str) -> KubernetesError:
@@ -227,7 +361,7 @@ def _error_from_response(method: str, path: str, status: int, body: str) -> Kube
 TOKEN_PATH = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
 
 
-async def connect() -> KubernetesApi:
+async def connect() -> ApiClient:
     """Create an API client from the pod's ServiceAccount or a kubeconfig. Raise KubernetesError if neither works."""
     settings = client.Configuration()
     try:
@@ -242,7 +376,7 @@ async def connect() -> KubernetesApi:
     return create_api(settings)
 
 
-def create_api(settings: client.Configuration) -> KubernetesApi:
+def create_api(settings: client.Configuration) -> ApiClient:
     """Create an API client whose writes are blocked after a loss of leadership. No request is sent yet."""
     # If a read is answered with Retry-After, wait as requested and retry. Otherwise the reconcile would fail and start
     # again immediately.
@@ -250,7 +384,9 @@ def create_api(settings: client.Configuration) -> KubernetesApi:
     settings.trace_configs = [fence_requests()]
     # Ignore proxy variables in the pod's environment. They are meant for buckets outside the cluster.
     settings.client_session_kwargs = {"trust_env": False}
-    return KubernetesApi(connection=client.ApiClient(settings))
+    # Each watch keeps a connection. With a limit, the watches would leave none for the renewal of a Lease.
+    settings.connection_pool_maxsize = 0
+    return ApiClient(connection=client.ApiClient(settings))
 
 
 def in_cluster() -> bool:

@@ -1,41 +1,42 @@
-"""Leader election with one Kubernetes Lease per namespace, so that only one operator manages a namespace.
+"""Claim each namespace with a Lease, so that only one operator manages it, even if several installations watch it.
 
 Two active operators would overwrite each other's objects, and could sign two membership directories for the same epoch.
-The election uses the same algorithm as that of a world's sequencer: it measures expiry on the local clock only, and so
-does not depend on synchronized clocks. An operator that does not hold the Lease is on standby. It keeps watching, so
-that it already knows all Worlds when it takes over, but it does not poll their nodes.
+An operator therefore changes a namespace only while it holds the Lease there. Release 0.2.0 follows the same rule, and
+renews its Leases all the time. This operator renews a Lease only while it has something to change, so that a quiet
+namespace costs no requests. In between, the Lease expires but keeps its holder, and the namespace stays *claimed*:
+
+- The holder goes on polling the nodes and publishing their heights, until its watch shows another holder.
+- Another installation first asks whether the holder is alive, by setting an annotation on the Lease. The holder answers
+  with a renewal. Without this question, two installations would take turns, and undo each other's work.
+- The next leader of the same installation takes over at once, because the ``election`` has stopped its predecessor.
+- Release 0.2.0 takes over an expired Lease without asking. That is safe too, and this operator then stands by.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import dataclasses
 import logging
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple, Protocol
 
-from agentworld_client.util.clock import lease_time
+from agentworld_control.operator_lease import CONTENDER, ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_core.dataclass import dataclass
-from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, parse_lease_record
+from agentworld_core.ordering.lease import parse_lease_record
+from agentworld_operator.election import UNELECTED, Election
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, NotLeading
+from agentworld_operator.fence import fenced
+from agentworld_operator.kept_lease import RETRY_SECONDS, TIMINGS, KeptLease
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.queue import WorkQueue
-from agentworld_operator.resources.objects import MANAGER, Object
+from agentworld_operator.resources.objects import Object, version_of
+from agentworld_operator.settings import Settings, installation_of
 
 log = logging.getLogger(__name__)
 
-LEASE = "operator.agentworld.dev"
-"""The name of the Lease in every namespace.
-
-It cannot collide with a Validator's Lease, which has the Validator's name, because such names contain no dots.
-"""
-
-TIMINGS = LeaseTimings(duration_ms=20_000, renew_deadline_ms=14_000, retry_period_ms=4_000)
-RETRY_SECONDS = TIMINGS.retry_period_ms / 1000
 WORKERS = 32
-"""The number of Leases that are renewed concurrently.
-
-Requests that hang in a few namespaces must not delay the rest.
-"""
+"""The number of Leases that are handled at once. Requests that hang in a few namespaces must not delay the rest."""
 UNAVAILABLE_MS = 60_000
 """A namespace whose Lease cannot be read or written for this long is reported."""
 REPEAT_WARNING_MS = 3_600_000
@@ -43,14 +44,14 @@ REPEAT_WARNING_MS = 3_600_000
 
 
 class LeadershipListener(Protocol):
-    """The callbacks through which leader election learns which namespaces need a Lease, and reports its results."""
+    """The callbacks through which the claims learn which namespaces are needed, and report their results."""
 
     def has_worlds(self, namespace: str) -> bool:
         """Return whether the namespace has Worlds, and therefore needs a leader."""
         ...
 
-    def on_lease_acquired(self, namespace: str) -> None:
-        """Start managing a namespace whose Lease this operator has just acquired."""
+    def on_leading(self, namespace: str | None) -> None:
+        """Start or resume the work in a namespace that was claimed, or in all of them (None) after an election."""
         ...
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
@@ -62,20 +63,31 @@ class LeadershipListener(Protocol):
         ...
 
 
+class Term(NamedTuple):
+    """An unbroken period in which only this operator has managed a namespace: the terms of its two Leases."""
+
+    election: int
+    claim: int
+
+
 @dataclass
-class _LeaseState:
-    """The state of the election in one namespace.
+class _Claim:
+    """The state of the Lease in one namespace. All times are on the monotonic clock."""
 
-    ``live`` is the Lease object as last read or written. ``namespace_deleted`` is set if the Lease cannot be created
-    because the namespace is terminating or gone. ``other_holder`` is an operator of another installation that has held
-    the Lease since ``other_since_ms``; the last warning about it was at ``other_reported_ms``. The last two fields
-    track failing Lease requests in the same way. All times are on the monotonic clock.
-    """
-
-    keeper: LeaseKeeper
-    live: Object | None = None
+    lease: KeptLease
+    lock: asyncio.Lock = dataclasses.field(default_factory=asyncio.Lock)
+    term: Term | None = None
+    """The term in which this operator last wrote the Lease, unless another holder has been seen since."""
+    was_attempted: bool = False
+    writers: int = 0
+    """The number of reconciles for which the Lease must be renewed."""
+    announced_version: int = 0
+    """The resourceVersion of the newest watch event that no round has handled."""
     namespace_deleted: bool = False
+    """Whether the Lease cannot be created, because the namespace is terminating or gone."""
+    asked_at_ms: int | None = None
     other_holder: str = ""
+    """An operator of another installation that has held the Lease since ``other_since_ms``."""
     other_since_ms: int = 0
     other_reported_ms: int | None = None
     failing_since_ms: int | None = None
@@ -83,196 +95,264 @@ class _LeaseState:
 
 
 class Leadership:
-    """Acquires and renews the operator's Lease in every namespace that has Worlds."""
+    """Wins the election of its installation, and claims each namespace that has Worlds."""
 
     def __init__(
-        self, kube: KubernetesApi, identity: str, listener: LeadershipListener, *, clock: Callable[[], float]
+        self, kube: KubernetesApi, settings: Settings, listener: LeadershipListener, *, clock: Callable[[], float]
     ) -> None:
         self._kube = kube
-        self._identity = identity
+        self._identity = settings.identity
         self._listener = listener
         self._clock = clock
-        self._leases: dict[str, _LeaseState] = {}
+        lease = KeptLease(kube, settings.own_namespace, settings.election_lease, identity=self._identity, clock=clock)
+        self.election = Election(lease, self._on_elected)
+        self._claims: dict[str, _Claim] = {}
         self._queue: WorkQueue[str] = WorkQueue(clock=clock, max_delay=RETRY_SECONDS)
 
-    def term(self, namespace: str) -> int | None:
-        """Return the term (the number of the leadership period) in which this operator holds a namespace's Lease.
+    def term(self, namespace: str) -> Term | None:
+        """Return the term in which this operator has claimed a namespace, or None if it has not, or is not elected.
 
-        Return None if it does not hold the Lease. Return 0 for a namespace that is being deleted, where no Lease can be
-        created and none is needed.
+        A namespace that is being deleted counts as claimed. No Lease can be created there, and none is needed.
         """
-        state = self._leases.get(namespace)
-        if state is None:
+        claim, election_term = self._claims.get(namespace), self.election.term
+        if claim is None or election_term is None:
             return None
-        if state.namespace_deleted:
-            return 0
-        now = self._now_ms()
-        return state.keeper.view(now)[0] if state.keeper.is_held(now) else None
+        if claim.namespace_deleted:
+            return Term(election_term, 0)
+        return claim.term if claim.term is not None and claim.term.election == election_term else None
 
-    def check(self, namespace: str, term: int) -> None:
-        """Raise NotLeading unless this operator still holds the namespace's Lease in the given term."""
+    def check_claimed(self, namespace: str, term: Term) -> None:
+        """Raise NotLeading unless the namespace is still claimed in the given term, as far as this operator knows."""
         if self.term(namespace) != term:
-            raise NotLeading(f"this operator no longer holds Lease {namespace}/{LEASE} in term {term}")
+            raise NotLeading(f"this operator no longer holds Lease {namespace}/{LEASE} in term {term.claim}")
 
-    def join(self, namespace: str) -> None:
-        """Start competing for the Lease of a namespace. Do nothing if this operator already does."""
-        if namespace not in self._leases:
-            self._leases[namespace] = _LeaseState(LeaseKeeper(self._identity, TIMINGS))
+    def check_held(self, namespace: str, term: Term) -> None:
+        """Raise NotLeading unless no other operator can have taken over the namespace since the term began."""
+        self.check_claimed(namespace, term)
+        claim = self._claims[namespace]
+        if not (claim.namespace_deleted or claim.lease.is_held):
+            raise NotLeading(f"this operator has not renewed Lease {claim.lease} in time")
+
+    async def claim(self, namespace: str) -> Term | None:
+        """Return the term of a namespace, after one attempt to claim it if none was made yet.
+
+        If the result is None, the attempts continue in the background, and the listener learns of their success.
+        """
+        if self.election.term is None:
+            return None
+        if namespace not in self._claims:
+            self._claims[namespace] = _Claim(
+                KeptLease(self._kube, namespace, LEASE, identity=self._identity, clock=self._clock)
+            )
+        claim = self._claims[namespace]
+        if self.term(namespace) is None and not claim.was_attempted:
+            claim.was_attempted = True
+            try:
+                delay = await self._sync(claim)
+            except (KubernetesError, NotLeading) as error:
+                log.warning("failed to acquire Lease %s, retrying: %s", claim.lease, error)
+                delay = RETRY_SECONDS
+            if delay is not None:
+                self._queue.add(namespace, delay=delay)
+        return self.term(namespace)
+
+    @contextlib.asynccontextmanager
+    async def holding(self, namespace: str, term: Term) -> AsyncIterator[None]:
+        """Renew the Lease of a claimed namespace now, and for as long as the context lasts.
+
+        Raise NotLeading if the term has ended, and KubernetesError if the Lease cannot be renewed.
+        """
+        self.check_claimed(namespace, term)
+        claim = self._claims[namespace]
+        claim.writers += 1
+        self._queue.add(namespace, delay=RETRY_SECONDS)
+        try:
+            if await self._sync(claim) == 0:
+                await self._sync(claim)  # the Lease had changed, perhaps only by a question
+            self.check_held(namespace, term)
+            yield
+        finally:
+            claim.writers -= 1
+
+    def review(self, namespace: str) -> None:
+        """Release the Lease of a namespace if its last World is gone."""
+        if namespace in self._claims and not self._listener.has_worlds(namespace):
             self._queue.add(namespace)
+
+    def on_lease_event(self, lease: Object) -> None:
+        """Handle a change of the Lease in a namespace, which may be a question or a takeover."""
+        claim = self._claims.get(lease["metadata"]["namespace"])
+        if claim is not None and _is_newer(version_of(lease), claim.lease):
+            claim.announced_version = max(claim.announced_version, version_of(lease))
+            self._queue.add(claim.lease.namespace)
 
     @property
     def held(self) -> int:
-        """The number of namespaces in which this operator is the leader."""
-        return sum(1 for namespace in self._leases if self.term(namespace) is not None)
+        """The number of namespaces that this operator manages."""
+        return sum(1 for namespace in self._claims if self.term(namespace) is not None)
 
     @property
     def held_by_others(self) -> int:
         """The number of namespaces whose Lease has been reported as held by another installation of the operator."""
-        return sum(1 for state in self._leases.values() if state.other_reported_ms is not None)
+        return sum(1 for claim in self._claims.values() if claim.other_reported_ms is not None)
 
     @property
     def unavailable(self) -> list[str]:
         """The namespaces whose Lease has been reported as failing, and still fails."""
-        return [namespace for namespace, state in self._leases.items() if state.failure_reported_ms is not None]
+        return [namespace for namespace, claim in self._claims.items() if claim.failure_reported_ms is not None]
 
     async def run(self) -> None:
-        """Acquire and renew the Leases until cancelled."""
-        await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
-
-    async def release(self) -> None:
-        """Release all held Leases, so that the next operator does not have to wait for them to expire."""
-        held = [(namespace, state) for namespace, state in self._leases.items() if state.keeper.is_held(self._now_ms())]
-        outcomes = await asyncio.gather(
-            *(self._read_and_update(namespace, state, wanted=False) for namespace, state in held),
-            return_exceptions=True,
-        )
-        for (namespace, _), outcome in zip(held, outcomes, strict=True):
-            if isinstance(outcome, Exception):
-                log.warning("failed to release Lease %s/%s, leaving it to expire: %s", namespace, LEASE, outcome)
+        """Take part in the election and maintain the claims until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.election.run())
+            await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
     async def sync_lease(self, namespace: str) -> float | None:
-        """Run one election round for a namespace: read its Lease, then acquire, renew or release it as needed.
-
-        Return the delay in seconds until the next round, or None if the namespace has no Worlds left.
-        """
-        state = self._leases[namespace]
-        wanted = self._listener.has_worlds(namespace)
-        was_leader = self.term(namespace) is not None
-        try:
-            await self._read_and_update(namespace, state, wanted=wanted)
-        except (AlreadyExists, Conflict):
-            return 0.0  # Another operator was faster.
-        except KubernetesError as error:
-            if wanted:
-                await self._report_failure(namespace, state, error)
-                raise
-            # The namespace may have been deleted, and then retrying the release would never end.
-            log.info("failed to release Lease %s/%s, leaving it to expire: %s", namespace, LEASE, error)
-        state.failing_since_ms = state.failure_reported_ms = None
-        if not wanted:
-            del self._leases[namespace]
-            if self._listener.has_worlds(namespace):
-                self.join(namespace)
+        """Run one round for a namespace. Return the delay in seconds until the next one, or None if none is needed."""
+        claim = self._claims.get(namespace)
+        if claim is None:
             return None
-        if not was_leader and self.term(namespace) is not None:
-            log.info(
-                "acquired the Lease of namespace %s in term %s, and now managing the namespace",
-                namespace,
-                self.term(namespace),
-            )
-            state.other_holder, state.other_reported_ms = "", None
-            self._listener.on_lease_acquired(namespace)
-        await self._check_other_operator(namespace, state)
-        return RETRY_SECONDS
-
-    async def _read_and_update(self, namespace: str, state: _LeaseState, *, wanted: bool) -> None:
-        """Read a namespace's Lease, and write it if it is due to be acquired, renewed or released.
-
-        Raise KubernetesError if a request fails, or if this takes longer than the interval between two rounds.
-        """
+        was_claimed = self.term(namespace) is not None
         try:
-            async with asyncio.timeout(RETRY_SECONDS):
-                state.live = await self._kube.get("Lease", namespace, LEASE)
-                state.namespace_deleted = state.namespace_deleted and state.live is None
-                state.keeper.observe(self._now_ms(), None if state.live is None else parse_lease_record(state.live))
-                started = self._now_ms()
-                decision = state.keeper.decide(started, wanted=wanted)
-                if isinstance(decision, int):
-                    return
-                state.live = await self._write(namespace, state.live, decision)
-        except TimeoutError:
-            raise KubernetesError(
-                f"the request for Lease {LEASE} timed out after {RETRY_SECONDS:.0f} s", status=0
-            ) from None
+            delay = await self._sync(claim)
+        except NotLeading:
+            return RETRY_SECONDS if claim.writers else None  # the next election resumes the attempts
+        if not was_claimed and self.term(namespace) is not None:
+            self._listener.on_leading(namespace)
+        return delay
+
+    def _on_elected(self) -> None:
+        for claim in self._claims.values():
+            claim.was_attempted = False
+        self._listener.on_leading(None)
+
+    async def _sync(self, claim: _Claim) -> float | None:
+        """Acquire, renew or release a Lease as needed, and return the delay until the next round."""
+        namespace = claim.lease.namespace
+        async with claim.lock:
+            if self._claims.get(namespace) is not claim:
+                return None
+            if not self._listener.has_worlds(namespace):
+                await self._release(claim)
+                return None
+            if (election_term := self.election.term) is None:
+                raise NotLeading(f"this operator does not hold Lease {self.election.lease}")
+            # A reconcile may have called this round. Its fence would block the renewal that it waits for.
+            with fenced(lambda: self._check_elected(election_term)):
+                try:
+                    await self._advance(claim, election_term)
+                except (AlreadyExists, Conflict):
+                    return 0.0  # Another operator was faster.
+                except KubernetesError as error:
+                    await self._report_failure(claim, error)
+                    self._queue.add(namespace, delay=RETRY_SECONDS)
+                    raise
+                claim.failing_since_ms = claim.failure_reported_ms = None
+                await self._check_other_operator(claim)
+        has_work = claim.namespace_deleted or claim.writers or claim.lease.annotation(CONTENDER)
+        return RETRY_SECONDS if has_work or self.term(namespace) is None else None
+
+    def _check_elected(self, term: int) -> None:
+        if self.election.term != term:
+            raise NotLeading(f"this operator no longer holds Lease {self.election.lease} in term {term}")
+
+    async def _advance(self, claim: _Claim, election_term: int) -> None:
+        lease, announced_version = claim.lease, claim.announced_version
+        if not lease.is_known or lease.holder != self._identity or _is_newer(announced_version, lease):
+            await lease.read()
+        if claim.announced_version == announced_version:
+            claim.announced_version = 0
+        if lease.holder != self._identity and claim.term is not None:
+            log.warning("lost the Lease %s, which now has the holder %s", lease, lease.holder or "none")
+            claim.term = None
+        claim.namespace_deleted = claim.namespace_deleted and lease.live is None
+        is_asked = bool(lease.annotation(CONTENDER))
+        is_claimed = claim.term is not None and claim.term.election == election_term
+        if is_claimed and not (claim.writers or is_asked):
+            return
+        election = "" if election_term == UNELECTED else str(self.election.lease)
+        if lease.holder not in ("", self._identity) and lease.annotation(RENEWS_ON_DEMAND) == lease.holder:
+            if election and lease.annotation(ELECTION) == election:
+                lease.regard_as_released()
+            elif not is_asked:
+                await self._ask_holder(claim)
+                return
+        await self._acquire(claim, election_term, {RENEWS_ON_DEMAND: self._identity, ELECTION: election or None})
+
+    async def _ask_holder(self, claim: _Claim) -> None:
+        """Ask the holder of another installation to renew its Lease, at most once in each Lease duration."""
+        now_ms = claim.lease.now_ms()
+        if claim.asked_at_ms is None or now_ms >= claim.asked_at_ms + TIMINGS.duration_ms:
+            await claim.lease.annotate({CONTENDER: self._identity})
+            claim.asked_at_ms = now_ms
+
+    async def _acquire(self, claim: _Claim, election_term: int, annotations: dict[str, str | None]) -> None:
+        lease = claim.lease
+        try:
+            await lease.advance(wanted=True, annotations={**annotations, CONTENDER: None})
         except KubernetesError as error:
             # Nothing can be created in a terminating namespace, not even the Lease. There is then no other operator to
             # keep out, so we continue without a Lease.
-            state.namespace_deleted = state.live is None and (
+            claim.namespace_deleted = lease.live is None and (
                 error.status == 404 or "being terminated" in error.message
             )
-            if not state.namespace_deleted:
+            if not claim.namespace_deleted:
                 raise
-        else:
-            state.namespace_deleted = False
-            state.keeper.note_written(started, parse_lease_record(state.live))
+            return
+        if lease.live is not None and lease.holder == self._identity:
+            term = Term(election_term, parse_lease_record(lease.live).term)
+            if term != claim.term:
+                log.info("acquired the Lease %s in term %d, and now managing the namespace", lease, term.claim)
+            claim.term, claim.namespace_deleted = term, False
 
-    async def _write(self, namespace: str, live: Object | None, wanted: LeaseWrite) -> Object:
-        """Create the Lease, or patch it on condition that its resourceVersion is unchanged, and return the result."""
-        spec = lease_spec((live or {}).get("spec") or {}, wanted, now=lease_time())
-        if live is not None:
-            patch = {"metadata": {"resourceVersion": wanted.expected_version}, "spec": spec}
-            return await self._kube.patch("Lease", namespace, LEASE, patch)
-        labels = {"app.kubernetes.io/part-of": "agent-world", "app.kubernetes.io/managed-by": MANAGER}
-        metadata = {"name": LEASE, "namespace": namespace, "labels": labels}
-        lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}
-        return await self._kube.create(lease)
+    async def _release(self, claim: _Claim) -> None:
+        """Give up a namespace without Worlds."""
+        lease, namespace = claim.lease, claim.lease.namespace
+        was_claimed, claim.term = claim.term is not None, None
+        if was_claimed:
+            try:
+                await lease.read()
+                await lease.advance(wanted=False)
+            except KubernetesError as error:
+                # The namespace may have been deleted, and then retrying the release would never end.
+                log.info("failed to release Lease %s, leaving it to expire: %s", lease, error)
+        del self._claims[namespace]
+        if self._listener.has_worlds(namespace):
+            self._listener.on_leading(namespace)  # a World has appeared in the meantime
 
-    async def _check_other_operator(self, namespace: str, state: _LeaseState) -> None:
+    async def _check_other_operator(self, claim: _Claim) -> None:
         """Warn if an operator of another installation holds the Lease, and repeat the warning every hour.
 
-        The first warning waits for one Lease duration, because the holder may have been uninstalled and its Lease may
-        be about to expire.
+        The first warning waits until the Lease could have been taken, because the holder may have been uninstalled.
         """
-        now = self._now_ms()
-        holder = state.keeper.view(now)[1]
-        if holder is None:
+        now, holder = claim.lease.now_ms(), claim.lease.holder
+        if not holder or installation_of(holder) == installation_of(self._identity):
+            claim.other_holder, claim.other_reported_ms = "", None
             return
-        if _installation(holder) == _installation(self._identity):
-            state.other_holder, state.other_reported_ms = "", None
-            return
-        if holder != state.other_holder:
-            state.other_holder, state.other_since_ms = str(holder), now
-        due = (
-            state.other_since_ms + TIMINGS.duration_ms
-            if state.other_reported_ms is None
-            else state.other_reported_ms + REPEAT_WARNING_MS
-        )
+        if holder != claim.other_holder:
+            claim.other_holder, claim.other_since_ms = holder, now
+        due = claim.other_since_ms + TIMINGS.duration_ms
+        if claim.other_reported_ms is not None:
+            due = claim.other_reported_ms + REPEAT_WARNING_MS
         if now > due:
-            state.other_reported_ms = now
-            await self._listener.report_other_operator(namespace, state.other_holder)
+            claim.other_reported_ms = now
+            await self._listener.report_other_operator(claim.lease.namespace, holder)
 
-    async def _report_failure(self, namespace: str, state: _LeaseState, error: KubernetesError) -> None:
+    async def _report_failure(self, claim: _Claim, error: KubernetesError) -> None:
         """Record a failed Lease request, and report it if the failure persists.
 
-        Without the Lease no status is written, so the Worlds would otherwise just stay Ready.
+        Without the Lease no condition is written, so the Worlds would otherwise just stay Ready.
         """
-        now = self._now_ms()
-        if state.failing_since_ms is None:
-            state.failing_since_ms = now
-        due_ms = state.failing_since_ms + UNAVAILABLE_MS
-        if state.failure_reported_ms is not None:
-            due_ms = state.failure_reported_ms + REPEAT_WARNING_MS
+        now = claim.lease.now_ms()
+        if claim.failing_since_ms is None:
+            claim.failing_since_ms = now
+        due_ms = claim.failing_since_ms + UNAVAILABLE_MS
+        if claim.failure_reported_ms is not None:
+            due_ms = claim.failure_reported_ms + REPEAT_WARNING_MS
         if now >= due_ms:
-            state.failure_reported_ms = now
-            await self._listener.report_lease_failure(namespace, error)
-
-    def _now_ms(self) -> int:
-        return int(self._clock() * 1000)
+            claim.failure_reported_ms = now
+            await self._listener.report_lease_failure(claim.lease.namespace, error)
 
 
-def _installation(operator: str) -> str:
-    """Return the Deployment part of an operator's identity, by removing the two suffixes of its pod name.
-
-    Pods of one Deployment are standbys for each other, so they are not reported as competing operators.
-    """
-    return operator.rsplit("-", 2)[0]
+def _is_newer(version: int, lease: KeptLease) -> bool:
+    return version > (0 if lease.live is None else version_of(lease.live))

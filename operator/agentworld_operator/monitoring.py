@@ -19,7 +19,7 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     "agentworld_operator_worlds": (
         "gauge",
         "Number of Worlds that this operator manages",
-        lambda controller: controller.worlds,
+        lambda controller: len(controller.outcomes),
     ),
     "agentworld_operator_degraded": (
         "gauge",
@@ -31,12 +31,16 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     "agentworld_operator_revocations_unconfirmed": (
         "gauge",
         "Number of key revocations that at least one node has not confirmed",
-        lambda controller: controller.unconfirmed,
+        lambda controller: sum(outcome.unconfirmed for outcome in controller.outcomes.values()),
     ),
     "agentworld_operator_outdated": (
         "gauge",
         "Number of validators and of gateway and observer Deployments that are waiting for a rolling update, by world",
-        lambda controller: [({"world": world}, count) for world, count in sorted(controller.outdated.items())],
+        lambda controller: [
+            ({"world": world}, outcome.outdated)
+            for world, outcome in sorted(controller.outcomes.items())
+            if outcome.outdated
+        ],
     ),
     "agentworld_operator_events_total": (
         "counter",
@@ -90,8 +94,8 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_node_polls_total": (
         "counter",
-        "Polling rounds in which the operator requested the status of all nodes",
-        lambda controller: controller.polls,
+        "Polls in which the operator requested the status of all nodes of one World",
+        lambda controller: controller.poller.polls,
     ),
     "agentworld_operator_api_requests_total": ("counter", "Requests to the Kubernetes API server, by verb", None),
 }

@@ -3,17 +3,21 @@
 Each key is processed by at most one worker at a time. A key that is added while it is being processed is processed once
 more afterwards, so no change is missed. A key that is added several times while it waits is processed only once.
 
-Slow keys cannot starve the others. A free worker goes to the group (the tenant) with the fewest keys in progress, and
-work that blocks all workers is detached from them and continues in the background.
+Urgent keys go first, but no key starves: a priority is a head start in seconds, which any key makes up by waiting. A
+group (a tenant) falls behind with each of its keys in progress. Work that blocks the workers is detached from them and
+continues in the background.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
+import functools
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
+from contextvars import ContextVar
 from typing import Generic, TypeVar
 
 from agentworld_core.backoff import backoff_delay
@@ -24,6 +28,32 @@ log = logging.getLogger(__name__)
 K = TypeVar("K", bound=Hashable)
 Reconcile = Callable[[K], Awaitable[float | None]]
 """A function that processes one key, and returns the delay in seconds until its next run, or None for no next run."""
+
+GROUP_PENALTY_SECONDS = 300
+"""How far a key falls behind for each key of its group that is in progress."""
+
+_RELEASE_WORKER: ContextVar[Callable[[], None] | None] = ContextVar("release_worker", default=None)
+
+
+class Priority(enum.IntEnum):
+    """The reason why a key is queued. The value is its head start in seconds."""
+
+    RESYNC = 0
+    """Nothing is known to have changed."""
+    TIMER = 60
+    """The previous run has asked to be repeated."""
+    CHANGE = 120
+    """A pod, a node or another object that the operator manages has changed."""
+    EDIT = 1_200
+    """A user has edited a resource."""
+    REVOCATION = 3_600
+    """A user may have revoked a key or a token."""
+
+
+def release_worker() -> None:
+    """Let the calling work continue without its worker, because it waits for something that may take seconds."""
+    if (release := _RELEASE_WORKER.get()) is not None:
+        release()
 
 
 class WorkQueue(Generic[K]):
@@ -47,7 +77,8 @@ class WorkQueue(Generic[K]):
         self._group_of = group_of
         self._due: dict[K, float] = {}
         """The time at which each key is due. A key that is both in progress and due is processed again afterwards."""
-        self._busy: set[K] = set()
+        self._priorities: dict[K, Priority] = {}
+        self._busy: dict[K, Priority] = {}
         self._attached: list[K] = []
         """The keys in progress that occupy a worker, oldest first."""
         self._worker_freed = asyncio.Event()
@@ -57,18 +88,27 @@ class WorkQueue(Generic[K]):
         self.done = 0
         self.failed = 0
 
-    def add(self, key: K, *, delay: float = 0.0) -> None:
-        """Schedule a key to be processed in ``delay`` seconds, unless it is already scheduled for an earlier time."""
+    def add(self, key: K, *, delay: float = 0.0, priority: Priority = Priority.TIMER) -> None:
+        """Schedule a key for ``delay`` seconds from now. A waiting key keeps an earlier time or a higher priority."""
+        self._priorities[key] = max(priority, self._priorities.get(key, priority))
         due = self._clock() + max(delay, 0.0)
         if key in self._due and self._due[key] <= due:
             return
         self._due[key] = due
         self._wake.set()
 
+    def priority_of(self, key: K) -> Priority:
+        """Return the priority with which a key in progress was queued."""
+        return self._busy.get(key, Priority.TIMER)
+
+    def is_pending(self, key: K) -> bool:
+        """Return whether a key is due or in progress."""
+        return key in self._busy or (key in self._due and self._due[key] <= self._clock())
+
     def depth(self) -> int:
         """Return the number of keys that are due or in progress. Keys that are scheduled for later do not count."""
         now = self._clock()
-        return len(self._busy.union(key for key, due in self._due.items() if due <= now))
+        return len({*self._busy, *(key for key, due in self._due.items() if due <= now)})
 
     def age(self) -> float:
         """Return how many seconds the most overdue key is past its due time, or 0 if no key is overdue."""
@@ -91,7 +131,6 @@ class WorkQueue(Generic[K]):
                 if len(self._attached) >= workers:
                     await self._free_worker(detach_seconds)
                 key = await self._next()
-                self._busy.add(key)
                 self._attached.append(key)
                 group.create_task(self._work(reconcile, key))
 
@@ -107,29 +146,34 @@ class WorkQueue(Generic[K]):
     async def _work(self, reconcile: Reconcile[K], key: K) -> None:
         """Process one key, and schedule it again if it asks for that or fails."""
         delay: float | None
+        priority = Priority.TIMER
+        _RELEASE_WORKER.set(functools.partial(self._release_worker, key))
         try:
             delay = await reconcile(key)
         except AgentWorldError as error:
-            delay = self._record_failure(key)
+            delay, priority = self._record_failure(key), self._busy[key]
             log.warning("%s: failed to reconcile: %s; retrying in %.1f s", key, error, delay)
         except Exception:
             # An unexpected error for one key must not stop the queue.
-            delay = self._record_failure(key)
+            delay, priority = self._record_failure(key), self._busy[key]
             log.exception("%s: failed to reconcile because of an unexpected error; retrying in %.1f s", key, delay)
         else:
             self.done += 1
             self._failures.pop(key, None)
         self._last_finished_at = self._clock()
-        self._busy.remove(key)
+        del self._busy[key]
+        self._release_worker(key)
+        if delay is not None:
+            self.add(key, delay=delay, priority=priority)
+        self._wake.set()  # the key may have become due while it was in progress
+
+    def _release_worker(self, key: K) -> None:
         if key in self._attached:
             self._attached.remove(key)
             self._worker_freed.set()
-        if delay is not None:
-            self.add(key, delay=delay)
-        self._wake.set()  # the key may have become due while it was in progress
 
     async def _next(self) -> K:
-        """Wait until a key is due and not in progress, then remove it from the schedule and return it."""
+        """Wait until a key is due and not in progress, then mark it as in progress and return it."""
         while True:
             now = self._clock()
             waiting = {key: due for key, due in self._due.items() if key not in self._busy}
@@ -141,10 +185,15 @@ class WorkQueue(Generic[K]):
                     await self._wake.wait()
 
     def _take_fairly(self, ready: list[K]) -> K:
-        """Remove and return the most overdue key of the groups with the fewest keys in progress."""
+        """Take the key that has waited longest, counting its head start and the penalty of its group."""
         in_progress = Counter(self._group_of(key) for key in self._busy)
-        chosen = min(ready, key=lambda key: (in_progress[self._group_of(key)], self._due[key]))
+
+        def rank(key: K) -> float:
+            return self._due[key] - self._priorities[key] + GROUP_PENALTY_SECONDS * in_progress[self._group_of(key)]
+
+        chosen = min(ready, key=rank)
         del self._due[chosen]
+        self._busy[chosen] = self._priorities.pop(chosen)
         return chosen
 
     def _record_failure(self, key: K) -> float:

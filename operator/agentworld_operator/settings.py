@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import platform
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,6 +14,7 @@ from agentworld_core.ids import is_id
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE, IdentityGrant, parse_grants
 from agentworld_operator.plan.pod_base import USER_ID, Image
 from agentworld_operator.plan.services import API_SERVER_PORTS
+from agentworld_operator.resources.objects import digest_of, is_name
 
 DEFAULT_IMAGE = Image(reference="agent-world/node:latest")
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -29,6 +32,7 @@ class Settings:
     namespaces: tuple[str, ...] = ()
     own_namespace: str = "default"
     own_name: str = ""
+    lease_name: str = ""
     image: Image = DEFAULT_IMAGE
     api_server_ports: tuple[int, ...] = API_SERVER_PORTS
     node_readers: tuple[Mapping[str, Any], ...] = ()
@@ -37,11 +41,30 @@ class Settings:
     http_port: int = 8080
     workers: int = 4
     poll_seconds: float = 3.0
+    """The interval at which the nodes of a World are polled during the first minute after a change."""
+    quiet_poll_seconds: float = 15.0
+    """The interval at which the nodes of any other World are polled."""
     relist_seconds: float = 180.0
+    """The interval at which the custom resources are listed. Each World is reconciled after one or two of these."""
     detach_seconds: float = 2.0
     """If all workers are busy for this long, the oldest reconcile continues in the background and frees its worker."""
     reconcile_timeout_seconds: float = 150.0
     """A reconcile is cancelled after this time. The next one continues where it stopped."""
+
+    @property
+    def identity(self) -> str:
+        """The name of this process as the holder of a Lease."""
+        return f"{self.own_namespace}/{self.own_name or f'{platform.node()}-{os.getpid()}'}"
+
+    @property
+    def election_lease(self) -> str:
+        """The name of the Lease for which the replicas of this installation compete."""
+        return self.lease_name or f"{digest_of([installation_of(self.identity), sorted(self.namespaces)])}.operator"
+
+
+def installation_of(identity: str) -> str:
+    """Return the Deployment part of an operator's identity, by removing the two suffixes of its pod name."""
+    return identity.rsplit("-", 2)[0]
 
 
 def settings_from(environment: Mapping[str, str]) -> Settings:
@@ -60,10 +83,15 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
         raise InvalidField(
             "is not a valid log level", field="LOG_LEVEL", value=level, remedy=f"use one of {', '.join(LOG_LEVELS)}"
         )
+    lease_name = environment.get("LEASE_NAME", "")
+    if lease_name and not is_name(lease_name):
+        remedy = "use lowercase letters, digits, hyphens and dots"
+        raise InvalidField("is not a valid name for a Lease", field="LEASE_NAME", value=lease_name, remedy=remedy)
     return Settings(
         namespaces=tuple(dict.fromkeys(namespaces)),
         own_namespace=environment.get("POD_NAMESPACE", "") or "default",
         own_name=environment.get("POD_NAME", ""),
+        lease_name=lease_name,
         image=Image(
             reference=environment.get("NODE_IMAGE", "") or DEFAULT_IMAGE.reference,
             pull_policy=environment.get("NODE_IMAGE_PULL_POLICY", "") or DEFAULT_IMAGE.pull_policy,

@@ -1,8 +1,8 @@
-"""Watch the API server with kopf, and forward every event to the controller.
+"""Watch the custom resources with kopf, and forward every event to the controller.
 
-kopf provides only the watches and authentication. Its change handlers, its state in annotations, its finalizers and its
-Events are not used. Each scope (a watched namespace, or the whole cluster) has its own kopf instance, which runs in its
-own thread and event loop and is restarted with backoff whenever it exits.
+kopf provides only these watches and their authentication. Its change handlers, its state in annotations, its finalizers
+and its Events are not used. One kopf instance serves all watched namespaces. It runs in its own thread and event loop,
+and is restarted with backoff whenever it exits.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ import asyncio
 import concurrent.futures
 import dataclasses
 import functools
+import itertools
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
 import kopf
 
 from agentworld_core.backoff import Backoff
 from agentworld_core.manifests.resources import GROUP
-from agentworld_core.planning.topology import WORLD_LABEL
-from agentworld_operator.controller import Controller, Scope
-from agentworld_operator.kube import KINDS, OWN_KINDS, in_cluster, server_address
+from agentworld_operator.controller import Controller
+from agentworld_operator.kube import KINDS, OWN_KINDS, PAGE_SIZE, WATCH_SILENCE_SECONDS, in_cluster, server_address
 
 log = logging.getLogger(__name__)
 
@@ -32,12 +32,9 @@ OnEvent = Callable[[str, str, dict[str, Any]], object]
 """Callback for a watch event. It receives the object's kind, the event type (such as ``DELETED``) and the object."""
 
 
-async def watch_forever(controller: Controller, scope: Scope) -> None:
-    """Run kopf for one scope until cancelled, and restart it whenever it exits.
-
-    kopf stops all its watches when one of them fails, for example with a persistent API server error or a rejected
-    token. Each watched namespace therefore has its own kopf instance.
-    """
+async def watch_forever(controller: Controller) -> None:
+    """Run kopf until cancelled, and restart it whenever it exits, for example because its token was rejected."""
+    caches, namespaces = controller.caches, [namespace for namespace in controller.scopes if namespace]
     loop = asyncio.get_running_loop()
     backoff = Backoff(initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
 
@@ -46,19 +43,22 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
 
     while True:
         # Wait for a successful list. If the CRDs are not installed when kopf starts, it never watches them.
-        await scope.readable.wait()
-        scope.restart_watches.clear()
+        await caches.has_listed.wait()
+        caches.restart_watches.clear()
         started_at = loop.time()
+        # An optional kind that no scope may list is left out, because kopf would request it again and again.
+        kinds = [
+            kind for kind in OWN_KINDS if not all(scope.rejection_of(kind) for scope in controller.scopes.values())
+        ]
         try:
             await _run_until_set(
-                scope.restart_watches,
-                _run_in_thread(functools.partial(_run_kopf, on_event, scope.namespace, kinds=scope.kinds)),
+                caches.restart_watches, _run_in_thread(functools.partial(_run_kopf, on_event, namespaces, kinds=kinds))
             )
         except Exception as error:  # noqa: BLE001 - the watches must restart after any error
-            log.warning("the watches of %s failed: %s: %s", scope, type(error).__name__, error)
+            log.warning("the watches of the custom resources failed: %s: %s", type(error).__name__, error)
         if loop.time() - started_at > 2 * MAX_BACKOFF_SECONDS:
             backoff.reset()
-        log.info("restarting the watches of %s in %.0f s", scope, backoff.delay)
+        log.info("restarting the watches of the custom resources in %.0f s", backoff.delay)
         await asyncio.sleep(backoff.delay)
         backoff.increase()
 
@@ -76,8 +76,8 @@ async def _run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) 
         task.result()
 
 
-async def _run_kopf(on_event: OnEvent, namespace: str | None, *, kinds: Sequence[str]) -> None:
-    """Run kopf on a namespace (None for the whole cluster) until the first of its tasks exits.
+async def _run_kopf(on_event: OnEvent, namespaces: Sequence[str], *, kinds: Sequence[str]) -> None:
+    """Run kopf on these namespaces, or else on the whole cluster, until the first of its tasks exits.
 
     ``kopf.operator`` is not used because it would then wait for the remaining tasks, which may never finish.
     """
@@ -85,8 +85,8 @@ async def _run_kopf(on_event: OnEvent, namespace: str | None, *, kinds: Sequence
         registry=watch_registry(on_event, kinds),
         settings=watch_settings(),
         standalone=True,
-        clusterwide=namespace is None,
-        namespaces=[namespace] if namespace else [],
+        clusterwide=not namespaces,
+        namespaces=namespaces,
     )
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
@@ -114,7 +114,7 @@ async def _run_in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if not task.cancelled():
             task.result()
 
-    # The default executor has only a few threads, and there is one kopf for each watched namespace.
+    # The default executor has only a few threads, which the lookup of host names needs.
     executor = concurrent.futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="watches")
     finished = asyncio.get_running_loop().run_in_executor(executor, asyncio.run, run())
     executor.shutdown(wait=False)
@@ -126,28 +126,19 @@ async def _run_in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         raise
 
 
-WATCHED_CHILDREN = ("Pod", "Lease", "Secret", "ConfigMap", "Deployment", "Service", "PersistentVolumeClaim")
-"""The kinds of child objects whose change or deletion triggers a reconcile immediately.
-
-Changes to other kinds are noticed at the next periodic reconcile.
-"""
-
-
 def watch_registry(on_event: OnEvent, own_kinds: Sequence[str] = OWN_KINDS) -> kopf.OperatorRegistry:
     """Build a kopf registry with a login handler, and one handler per watched kind that calls ``on_event``."""
     registry = kopf.OperatorRegistry()
 
-    def watch(kind: str, **filters: Any) -> None:
+    def watch(kind: str) -> None:
         group, _, version = KINDS[kind].api_version.rpartition("/")
 
-        @kopf.on.event(group, version, KINDS[kind].plural, registry=registry, id=f"event-{kind}", **filters)
+        @kopf.on.event(group, version, KINDS[kind].plural, registry=registry, id=f"event-{kind}")
         async def forward_event(event: Any, **_: Any) -> None:
             on_event(kind, str(event.get("type") or ""), {"kind": kind, **event["object"]})
 
     for kind in own_kinds:
         watch(kind)
-    for kind in WATCHED_CHILDREN:
-        watch(kind, labels={WORLD_LABEL: kopf.PRESENT})
 
     @kopf.on.login(registry=registry)
     def login(**arguments: Any) -> kopf.ConnectionInfo | None:
@@ -174,6 +165,16 @@ class _NoDiffBase(kopf.DiffBaseStorage):
         """Store nothing."""
 
 
+class _RetryForever:
+    """The delays between the attempts of a request that is forbidden or gets no response.
+
+    kopf stops all its watches when one of them runs out of attempts. A deleted namespace must not stop the others.
+    """
+
+    def __iter__(self) -> Iterator[float]:
+        return itertools.chain((1, 1, 2, 3), itertools.repeat(5))
+
+
 def watch_settings() -> kopf.OperatorSettings:
     """Build settings under which kopf only watches, and writes no Events, annotations or finalizers.
 
@@ -184,8 +185,12 @@ def watch_settings() -> kopf.OperatorSettings:
     settings.persistence.finalizer = f"{GROUP}/unused"
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=GROUP)
     settings.persistence.diffbase_storage = _NoDiffBase()
-    settings.watching.server_timeout = 600
-    settings.watching.client_timeout = 660
+    settings.watching.server_timeout = 3_600
+    settings.watching.inactivity_timeout = WATCH_SILENCE_SECONDS
+    settings.watching.chunk_size = PAGE_SIZE
+    # A worker keeps its last event in memory until it ends.
+    settings.queueing.idle_timeout = 0.1
+    settings.networking.error_backoffs = _RetryForever()
     settings.networking.request_timeout = 20
     # Leave worker_limit unset. kopf starts one worker per changed object, and an object that gets no worker slot
     # delivers no events.
@@ -194,6 +199,4 @@ def watch_settings() -> kopf.OperatorSettings:
     settings.process.ultimate_exiting_timeout = None
     # The CRDs exist before the watches start, and the operator has no permission to read them.
     settings.scanning.disabled = True
-    for kind in WATCHED_CHILDREN:
-        settings.watching.label_selectors[KINDS[kind].plural] = WORLD_LABEL
     return settings

@@ -160,8 +160,8 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("apps", "deployments", "get list watch create patch delete"),
         ("policy", "poddisruptionbudgets", "get list watch create patch delete"),
         ("networking.k8s.io", "networkpolicies", "get list watch create patch delete"),
-        ("networking.k8s.io", "ingresses", "get list create patch delete"),
-        ("gateway.networking.k8s.io", "httproutes", "get list create patch delete"),
+        ("networking.k8s.io", "ingresses", "get list watch create patch delete"),
+        ("gateway.networking.k8s.io", "httproutes", "get list watch create patch delete"),
         ("rbac.authorization.k8s.io", "roles", "get list watch create patch delete"),
         ("coordination.k8s.io", "leases", "get list watch create update patch delete"),
     ],
@@ -175,10 +175,19 @@ def test_operator_role_grants_exactly_the_expected_verbs(
 def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render) -> None:
     objects = render("namespaced")
     assert of_kind(objects, "ClusterRole", "ClusterRoleBinding") == []
-    assert [role["metadata"]["namespace"] for role in of_kind(objects, "Role")] == ["agents", "staging"]
-    assert [binding["metadata"]["namespace"] for binding in of_kind(objects, "RoleBinding")] == ["agents", "staging"]
-    for role in of_kind(objects, "Role"):
+    *watched, election = of_kind(objects, "Role")
+    assert [role["metadata"]["namespace"] for role in watched] == ["agents", "staging"]
+    assert [binding["metadata"]["namespace"] for binding in of_kind(objects, "RoleBinding")][:2] == [
+        "agents",
+        "staging",
+    ]
+    for role in watched:
         assert role["rules"] == only(render(), "ClusterRole", NAME)["rules"]
+    assert election["metadata"]["namespace"] == NAMESPACE
+    assert [(rule["resources"], rule.get("resourceNames"), rule["verbs"]) for rule in election["rules"]] == [
+        (["leases"], None, ["create"]),
+        (["leases"], [f"{NAME}.leader"], ["get", "patch"]),
+    ]
 
 
 @pytest.mark.parametrize("values", VALUES)
@@ -186,12 +195,14 @@ def test_bindings_bind_the_operators_account_to_a_role_that_exists(render: Rende
     objects = render(values)
     account = only(objects, "Deployment")["spec"]["template"]["spec"]["serviceAccountName"]
     for binding in of_kind(objects, "RoleBinding", "ClusterRoleBinding"):
-        assert binding["subjects"] == [{"kind": "ServiceAccount", "name": account, "namespace": NAMESPACE}]
-        only(
+        role = only(
             [o for o in objects if o["metadata"].get("namespace") == binding["metadata"].get("namespace")],
             binding["roleRef"]["kind"],
             binding["roleRef"]["name"],
         )
+        if binding["subjects"] != [{"kind": "ServiceAccount", "name": account, "namespace": NAMESPACE}]:
+            (rule,) = role["rules"]
+            assert (rule["resources"], len(rule["resourceNames"]), rule["verbs"]) == (["leases"], 1, ["get"])
 
 
 def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(render: Render) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from aiohttp.test_utils import TestServer
 
-from agentworld_operator.leadership import LEASE
-from agentworld_operator.watches import WATCHED_CHILDREN
+from agentworld_operator.cache.references import REFERENCED_KINDS
+from agentworld_operator.kube import CHILD_KINDS, OWN_KINDS
 from tests import waiting
 from tests.kube_server import KubeServer, NodeServer, network, operator
 from tests.unit.core.manifests.samples import manifest
@@ -22,13 +22,15 @@ PATIENCE = 90
 """Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
 eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 
-WATCHED = ("World", "Validator", "MembershipKey", "WorldModule", "AgentKey", *WATCHED_CHILDREN)
+WATCHED = (*OWN_KINDS, *CHILD_KINDS, *REFERENCED_KINDS, "the operator's Lease")
 
 
 @pytest.mark.parametrize("trouble", [401, 500])
 async def test_operator_resumes_its_watches_after_api_server_errors(trouble: int, tmp_path: Path) -> None:
     api = KubeServer(FakeKube())
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
+        await eventually(lambda: api.watches == len(OWN_KINDS), what="the watches of an empty cluster")
+        api.kube.put(manifest("World", "aurora", {"paused": True}))
         await eventually(lambda: api.watches == len(WATCHED), what="all watches")
         api.fail_with(trouble)
         await eventually(lambda: not api.watches and api.refused > 5, what="the trouble being noticed")
@@ -67,16 +69,16 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
     kube.put(manifest("World", "aurora", {"validators": {"replicas": 1}}))
     async with TestServer(api.app()) as server, nodes.running():
         url = str(server.make_url(""))
-        async with operator(url, tmp_path, name="one") as one:
+        async with operator(url, tmp_path, name="aw-1-one") as one:
             await eventually(lambda: phase() == "Ready", what="the world")
             watches = api.watches
-            async with operator(url, tmp_path, name="two") as two:
+            async with operator(url, tmp_path, name="aw-1-two") as two:
                 await eventually(lambda: api.watches == 2 * watches, what="the one that stands by")
 
                 def freeze(who: str, what: str) -> None:
                     written.append((who, what))
-                    if LEASE not in what and one.returncode is None and not frozen.is_set():
-                        assert who == "one"
+                    if not what.startswith("Lease") and one.returncode is None and not frozen.is_set():
+                        assert who == "aw-1-one"
                         one.send_signal(signal.SIGSTOP)
                         frozen.set()
 
@@ -89,7 +91,7 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
                 one.send_signal(signal.SIGCONT)
                 raise_generation(3)
                 await eventually(lambda: is_active(3), what="more of its work")
-                assert {who for who, _ in written[before:]} == {"two"}
+                assert {who for who, _ in written[before:]} == {"aw-1-two"}
                 two.send_signal(signal.SIGTERM)
                 assert await asyncio.wait_for(two.wait(), PATIENCE) == 0
                 raise_generation(4)

@@ -15,7 +15,6 @@ from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.supervisor.supervisor import Supervisor
-from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import with_card
@@ -118,7 +117,7 @@ async def test_clock_skew_is_reported_once_for_the_skewed_node(text_snapshot: Sn
 
     outcome = await harness.once()
     edit_statuses(harness, measure)
-    assert await needs_reconcile(harness.context, outcome, blocks=False)
+    assert await harness.needs_reconcile(outcome)
     await harness.once()
     assert condition(harness, "Degraded") == ("True", "ClocksDiffer")
     text = message(harness, "Degraded")

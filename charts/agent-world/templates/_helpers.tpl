@@ -56,6 +56,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end }}
 
+{{/* The Lease for which the replicas compete. The dot keeps the name apart from those of a World's Leases. */}}
+{{- define "agent-world.leaseName" -}}
+{{ include "agent-world.fullname" . }}.leader
+{{- end }}
+
 {{/* An image reference: [registry/]repository, followed by @digest or :tag. Takes (dict "image" ... "root" $). */}}
 {{- define "agent-world.image" -}}
 {{- with .image.registry | default .root.Values.global.imageRegistry }}{{ . | trimSuffix "/" }}/{{ end -}}
@@ -138,6 +143,8 @@ seccompProfile:
   valueFrom:
     fieldRef:
       fieldPath: metadata.namespace
+- name: LEASE_NAME
+  value: {{ include "agent-world.leaseName" . }}
 - name: WATCH_NAMESPACES
   value: {{ join "," .Values.watchNamespaces | quote }}
 - name: NODE_IMAGE
@@ -210,10 +217,10 @@ seccompProfile:
 {{- if .Values.rbac.routes }}
 - apiGroups: [networking.k8s.io]
   resources: [ingresses]
-  verbs: [get, list, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [gateway.networking.k8s.io]
   resources: [httproutes]
-  verbs: [get, list, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 {{- end }}
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]

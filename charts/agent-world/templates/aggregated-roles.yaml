@@ -16,7 +16,7 @@ rules:
   - apiGroups: [agentworld.dev]
     resources: [worldmodules, worldmodules/status, agentkeys, agentkeys/status]
     verbs: [get, list, watch]
-  # The operator's Lease shows whether an operator is active in the namespace, and when it last was.
+  # The operator's Lease shows which operator manages the namespace.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [operator.agentworld.dev]
@@ -48,4 +48,34 @@ rules:
   - apiGroups: [agentworld.dev]
     resources: [membershipkeys, worldmodules, agentkeys]
     verbs: [create, update, patch, delete, deletecollection]
+---
+# A tenant's `kubectl agentworld status` reads this one Lease, to warn if no operator keeps the statuses up to date.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ include "agent-world.leaseName" . }}-view
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "agent-world.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [{{ include "agent-world.leaseName" . }}]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ include "agent-world.leaseName" . }}-view
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "agent-world.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ include "agent-world.leaseName" . }}-view
+subjects:
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: system:authenticated
 {{- end }}

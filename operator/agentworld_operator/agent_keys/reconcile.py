@@ -17,7 +17,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import AgentKey, World, parse_manifest
 from agentworld_core.manifests.statuses import AgentKeyStatus
-from agentworld_operator.errors import KubernetesError, NotLeading, describe_error
+from agentworld_operator.errors import KubernetesError, WriteBlocked, describe_error
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, proposal_events
 from agentworld_operator.reconcile.governed import (
@@ -116,7 +116,7 @@ async def _assign(
         if client is None:
             return waiting_for_quorum(world)
         return await run_step(assigner.assign(client, requests, signers=access.signers, world=world), world)
-    except NotLeading:
+    except WriteBlocked:
         raise
     except Exception as error:
         subject, is_internal = f"world {world.metadata.namespace}/{world.name}", not isinstance(error, AgentWorldError)

@@ -12,7 +12,7 @@ import dataclasses
 import functools
 import gzip
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
@@ -24,12 +24,11 @@ from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import describe_deployment
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import run_step, waiting_for_quorum
-from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import World, WorldModule, parse_manifest
-from agentworld_operator.errors import KubernetesError, NotLeading, describe_error
+from agentworld_operator.errors import KubernetesError, WriteBlocked, describe_error
 from agentworld_operator.modules.build import ModuleBuild
 from agentworld_operator.modules.report import report_module
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
@@ -52,44 +51,26 @@ MAX_CONFIG_MAP_BYTES = 1024 * 1024
 """The API server's limit for the total size of a ConfigMap's entries."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class ModulesOutcome:
-    """The result of a reconcile for the controller: when to run again, and what to poll until then."""
-
-    requeue_seconds: float | None = None
-    sources: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """The resourceVersion of each source ConfigMap by name. It is empty for a ConfigMap that does not exist."""
-
-
 async def reconcile_modules(
     context: Context, namespace: str, *, world_name: str, access: LedgerAccess | None
-) -> ModulesOutcome:
-    """Bring the modules of one World as close to their WorldModules as is possible now, and write their statuses."""
+) -> float | None:
+    """Bring the modules of one World as close to their WorldModules as is possible now, and write their statuses.
+
+    Return the delay in seconds until the next run, or None if the modules can wait for a change.
+    """
     resources = await list_resources(context.kube, "WorldModule", namespace=namespace, world_name=world_name)
     if resources is None:
-        return ModulesOutcome()
+        return None
     raw_world = await context.kube.get("World", namespace, world_name)
     world = parse_running_world(raw_world, world_name)
     if isinstance(world, Blocked):
         for raw in resources:
             await report_module(context, raw, world)
-        return ModulesOutcome(requeue_seconds=RETRY_SECONDS if resources and is_in_grace(world) else None)
+        return RETRY_SECONDS if resources and is_in_grace(world) else None
     assert raw_world is not None
     if access is not None and access.world_uid != world.metadata.uid:
         access = None
     return await _Reconcile(context, raw_world, world=world, access=access).run(resources)
-
-
-async def have_sources_changed(context: Context, namespace: str, *, sources: Mapping[str, str]) -> bool:
-    """Return whether a source ConfigMap has changed. No watch covers them, because they have no label of ours."""
-    for name, version in sources.items():
-        if _version_of(await context.kube.get("ConfigMap", namespace, name)) != version:
-            return True
-    return False
-
-
-def _version_of(config_map: Object | None) -> str:
-    return "" if config_map is None else str(config_map["metadata"]["resourceVersion"])
 
 
 class _Reconcile:
@@ -101,10 +82,9 @@ class _Reconcile:
         self._world = world
         self._access = access
         self._store = ModuleStore(context.kube, metadata_of(raw_world))
-        self._sources: dict[str, str] = {}
         self._module_ids: dict[str, str] = {}  # by the name of the WorldModule
 
-    async def run(self, resources: Sequence[Object]) -> ModulesOutcome:
+    async def run(self, resources: Sequence[Object]) -> float | None:
         """Deactivate the modules whose resource is gone, deploy the others, and clean up."""
         await self._store.load(has_resources=bool(resources))
         owners: dict[str, str] = {}
@@ -118,7 +98,7 @@ class _Reconcile:
             owner = owners[self._module_ids[name_of(raw)]]
             delays.append(await self._isolate(self._reconcile(raw, owner), raw))
         await self._store.delete_unused()
-        return ModulesOutcome(requeue_seconds=min(filter(None, delays), default=None), sources=self._sources)
+        return min(filter(None, delays), default=None)
 
     def _rank(self, raw: Object) -> tuple[bool, str, str]:
         """Return the sort key for duplicates: the resource that has deployed the module wins, or else the oldest."""
@@ -128,7 +108,7 @@ class _Reconcile:
         """Run the work for one module and return its requeue delay. Report a failure in the status of ``raw``."""
         try:
             return await work
-        except NotLeading:
+        except WriteBlocked:
             raise
         except Exception as error:
             is_internal = not isinstance(error, AgentWorldError)
@@ -197,8 +177,6 @@ class _Reconcile:
             return Blocked(reason=reasons.DUPLICATE_MODULE, message=message)
         name, entry = module.spec.source.config_map_ref.name, module.spec.source.entry
         config_map = await self._context.kube.get("ConfigMap", module.metadata.namespace, name)
-        # If modules share a ConfigMap that changes between their turns, the older version triggers another reconcile.
-        self._sources.setdefault(name, _version_of(config_map))
         if config_map is None:
             message = (
                 f"ConfigMap {name} does not exist. Create it, or correct spec.source.configMapRef.name. If kustomize"
@@ -268,7 +246,7 @@ class _Reconcile:
 
 
 def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:
-    """Return the delay until a module's next turn. A finished one needs none, because new blocks cause a reconcile."""
+    """Return the delay until a module's next turn. A finished one needs none, because the nodes report drift."""
     if isinstance(outcome, Deployment) and outcome.is_done:
         return None
     return FOLLOW_UP_SECONDS if outcome.reason in (reasons.BUILDING, reasons.DEPLOYING) else RETRY_SECONDS

@@ -167,5 +167,5 @@ class ModuleStore:
         return [live for kind in _TEMPORARY_KINDS for live in self._objects[kind].values() if not is_deleting(live)]
 
     async def _delete(self, live: Object) -> None:
-        log.info("delete %s %s/%s", live["kind"], self._world.namespace, name_of(live))
         await self._kube.delete(live["kind"], self._world.namespace, name_of(live), uid=uid_of(live))
+        log.info("delete %s %s/%s", live["kind"], self._world.namespace, name_of(live))

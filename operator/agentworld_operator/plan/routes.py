@@ -19,6 +19,12 @@ _NGINX = "nginx.ingress.kubernetes.io"
 _NGINX_LIMITS = {f"{_NGINX}/proxy-read-timeout": "3600", f"{_NGINX}/proxy-body-size": "4m"}
 
 
+def asks_for_route(raw_world: Mapping[str, Any], kind: str) -> bool:
+    """Return whether the manifest of a World asks for an object of this kind as its route."""
+    gateway = (raw_world.get("spec") or {}).get("gateway") or {}
+    return kind in ROUTE_FIELDS and ROUTE_FIELDS[kind].rpartition(".")[2] in gateway
+
+
 def build_routes(world: World) -> dict[str, Object]:
     """Return the routes that a World asks for, by kind."""
     gateway, routes = world.spec.gateway, {}

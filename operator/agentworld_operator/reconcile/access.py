@@ -36,7 +36,6 @@ from agentworld_operator.plan import access
 from agentworld_operator.plan.pod_state import is_protected, read_pod_state, rejects_access_file
 from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
-from agentworld_operator.reconcile.cluster_issuer import REFRESH_INTERVAL_MS
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
@@ -64,11 +63,12 @@ class AccessResult:
 def access_references(world: World) -> list[Reference]:
     """Return the user's objects that hold the certificate, the tokens and the issuer's CAs of a World."""
     namespace, bundle = world.metadata.namespace, world.spec.trust.entry
-    bundles = [("ConfigMap", namespace, bundle.name)] if bundle and _issuer_of(world) else []
+    bundles = [("ConfigMap", namespace, bundle.name)] if bundle and issuer_of(world) else []
     return [*(("Secret", namespace, name) for name in referenced_secrets(world.spec)), *bundles]
 
 
-def _issuer_of(world: World) -> str:
+def issuer_of(world: World) -> str:
+    """Return the issuer of the player tokens that a World accepts, or an empty string."""
     players = world.spec.gateway.players
     return players.issuer if players else ""
 
@@ -76,7 +76,7 @@ def _issuer_of(world: World) -> str:
 def _read_ca_bundle(world: World, referenced: Referenced) -> str:
     """Return the CAs that nodes trust for the players' issuer. The plan of the sinks reports an unusable bundle."""
     entry = world.spec.trust.entry
-    if entry is not None and _issuer_of(world):
+    if entry is not None and issuer_of(world):
         with contextlib.suppress(InvalidField):
             return ca_bundle_of(entry, referenced.get(("ConfigMap", world.metadata.namespace, entry.name)))
     return ""
@@ -133,7 +133,7 @@ async def reconcile_access(
         world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old, issuer_problems=issuer_problems
     )
     cluster_issuer = scope.context.cluster_issuer.url
-    names_cluster = _issuer_of(world).startswith("https://kubernetes.default") and cluster_issuer != _issuer_of(world)
+    names_cluster = issuer_of(world).startswith("https://kubernetes.default") and cluster_issuer != issuer_of(world)
     if applied.reason == reasons.ISSUER_UNAVAILABLE and cluster_issuer and names_cluster:
         applied = dataclasses.replace(applied, message=f"{applied.message}. This cluster's issuer is {cluster_issuer}")
     status = access_status(world.spec, plan)
@@ -141,8 +141,6 @@ async def reconcile_access(
         applied, status = _explain_unwritten(world), scope.stored_status.get("access") or {}
     if plan.due_ms is not None:
         due_ms.append(plan.due_ms)
-    if _issuer_of(world):
-        due_ms.append(scope.now_ms + REFRESH_INTERVAL_MS)
     return AccessResult(conditions=(applied, *others), status=status, due_ms=tuple(due_ms))
 
 
@@ -246,7 +244,7 @@ class _AccessWriter:
             generated=generated,
             unwritable=self._unwritable,
             ticket_key=ticket_key.public_key if ticket_key else "",
-            issuer_keys=self._context.cluster_issuer.key_set_of(_issuer_of(self._world), previous),
+            issuer_keys=self._context.cluster_issuer.key_set_of(issuer_of(self._world), previous),
         )
         return plan_access(inputs, now_ms=self._context.now_ms(), random_bytes=secrets.token_bytes)
 
@@ -255,7 +253,7 @@ class _AccessWriter:
 
         A token whose Secret cannot be written is planned again without the change, so that the other edits apply.
         """
-        if _issuer_of(self._world):
+        if issuer_of(self._world):
             await self._context.cluster_issuer.refresh(self._context.kube, now_ms=self._context.now_ms())
         try:
             await self._update_ticket_key()

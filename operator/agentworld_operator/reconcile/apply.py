@@ -198,8 +198,8 @@ class Applier:
         if is_deleting(live):
             return
         kind, name = live["kind"], name_of(live)
-        log.info("delete %s %s/%s", kind, self._world.namespace, name)
         await self._kube.delete(kind, self._world.namespace, name, uid=uid_of(live))
+        log.info("delete %s %s/%s", kind, self._world.namespace, name)
         self.children.get(kind, {}).pop(name, None)
 
     async def prune(self, kind: str, keep: Iterable[str]) -> None:

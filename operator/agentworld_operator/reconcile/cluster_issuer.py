@@ -29,10 +29,17 @@ class ClusterIssuer:
         self._key_set = ""
         self._read_at_ms: int | None = None
 
+    @property
+    def revision(self) -> int:
+        """A number that changes with the issuer and its keys."""
+        return hash((self.url, self._key_set))
+
     async def refresh(self, kube: KubernetesApi, *, now_ms: int) -> None:
         """Read the issuer and its keys, unless that was tried recently. A failure keeps the previous values."""
         if self._read_at_ms is not None and abs(now_ms - self._read_at_ms) < REFRESH_INTERVAL_MS:
             return
+        if self._read_at_ms is not None:
+            self._read_at_ms = now_ms  # other Worlds need not repeat the requests in the meantime
         try:
             url = json.loads(await kube.read_path(DISCOVERY_PATH))["issuer"]
             key_set = json.dumps(json.loads(await kube.read_path(KEY_SET_PATH)), sort_keys=True)

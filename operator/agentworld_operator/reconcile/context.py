@@ -142,6 +142,8 @@ class Context:
     """
     signing_pods: set[str] = dataclasses.field(default_factory=set)
     """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
+    slow_pods: set[str] = dataclasses.field(default_factory=set)
+    """The uids of the pods that were slow to answer the last poll."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
     unsettled_followers: dict[str, int | None] = dataclasses.field(default_factory=dict)
@@ -172,6 +174,7 @@ class Context:
             redeliveries={},
             awaiting_pod=set(),
             signing_pods=set(),
+            slow_pods=set(),
             startups={},
             unsettled_followers={},
             refreshed=set(),
@@ -183,13 +186,14 @@ class Context:
         self.applied_versions.forget_others(uids)
         self.throttle.forget_others({*uids, uid_of(snapshot.raw_world)})
         self.signing_pods.intersection_update(uids)
+        self.slow_pods.intersection_update(uids)
         for uid in self.startups.keys() - uids:
             del self.startups[uid]
 
 
 @dataclass(frozen=True, kw_only=True)
 class ApiSnapshot:
-    """All objects of one World, as read from the API server at the start of a reconcile.
+    """All objects of one World, as read at the start of a reconcile.
 
     The ``raw_`` fields have the resources as stored, and ``world``, ``validators`` and ``keys`` have the ones that
     could be parsed. ``invalid`` has the validation errors by ``Kind name``. ``children`` has the World's Validators,

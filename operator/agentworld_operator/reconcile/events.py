@@ -219,9 +219,6 @@ def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
 async def post_event(context: Context, subject: Object, record: EventRecord) -> None:
     """Create an Event about an object. A failure is only logged, because the status has the same information."""
     metadata, now_ms = subject["metadata"], context.now_ms()
-    # The events of Validators and MembershipKeys are also posted on their World, and must be counted only once.
-    if subject["kind"] == "World":
-        context.event_counts[record.reason] += 1
     event_time = timestamp(now_ms)
     name = f"{name_of(subject)[:200]}.{digest_of([uid_of(subject), record.reason, record.message, now_ms])}"
     event: Object = {
@@ -250,6 +247,9 @@ async def post_event(context: Context, subject: Object, record: EventRecord) -> 
         await context.kube.create(event)
     except KubernetesError as error:
         log.warning("failed to create the %s event for %s: %s", record.reason, name_of(subject), error)
+    # The events of Validators and MembershipKeys are also posted on their World, and must be counted only once.
+    if subject["kind"] == "World":
+        context.event_counts[record.reason] += 1
 
 
 async def post_world_event(scope: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:

@@ -19,10 +19,17 @@ from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.membership.directory import find_member
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.plan.pod_state import PodState
+from agentworld_operator.queue import release_worker
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.scope import WorldScope
 
 log = logging.getLogger(__name__)
+
+PATIENCE_TURNS, TURN_SECONDS = 12, 0.02
+"""A reconcile gives up its worker if its nodes have not answered after this many pauses.
+
+On a busy event loop, each pause takes longer. Load alone therefore does not start ever more reconciles at once.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,9 +83,32 @@ def _allowed_peer_ids(scope: WorldScope, genesis_hash: str) -> dict[str, set[str
 
 
 async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
-    """Poll the pods concurrently, and return the status of each one that answers, by pod name."""
+    """Poll the pods concurrently, and return the status of each one that answers, by pod name.
+
+    A node that hangs takes seconds to time out. Meanwhile, the calling reconcile leaves its worker to other Worlds.
+    """
     reachable = [pod for pod in pods if pod.address]
-    answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in reachable))
+    if any(pod.uid in context.slow_pods for pod in reachable):
+        release_worker()
+    pending = {pod.uid for pod in reachable}
+
+    async def fetch(pod: PodState) -> NodeStatus | None:
+        answer = await _fetch_status(context, pod)
+        pending.discard(pod.uid)
+        return answer
+
+    async def release_worker_if_slow() -> None:
+        for _ in range(PATIENCE_TURNS):
+            await asyncio.sleep(TURN_SECONDS)
+        context.slow_pods.update(pending)
+        release_worker()
+
+    context.slow_pods.difference_update(pending)
+    timer = asyncio.create_task(release_worker_if_slow())
+    try:
+        answers = await asyncio.gather(*map(fetch, reachable))
+    finally:
+        timer.cancel()
     return {pod.name: answer for pod, answer in zip(reachable, answers, strict=True) if answer is not None}
 
 
@@ -145,8 +175,8 @@ def select_authentic(
 class Fingerprint(NamedTuple):
     """The parts of the nodes' statuses whose change requires a reconcile.
 
-    A change in ``facts`` requires one immediately. ``heights`` change with every block, so they may wait for some
-    seconds.
+    A change in ``facts`` requires one immediately. ``heights`` change with every block, and are published without
+    one.
     """
 
     facts: tuple[object, ...] = ()
@@ -173,7 +203,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             status.revoked,
             status.active_key_id,
             status.available_key_ids,
-            status.access_revision,
+            (status.access_revision, status.issuer_problem),
             status.voting,
             status.writer,
             status.writer_term,

@@ -1,4 +1,4 @@
-"""Read the objects of a World from the API server."""
+"""Read the objects of a World."""
 
 from __future__ import annotations
 

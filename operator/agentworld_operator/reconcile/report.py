@@ -32,7 +32,7 @@ from agentworld_operator.reconcile.events import (
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.undeclared_modules import read_undeclared
-from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
+from agentworld_operator.resources.objects import Object, annotation, by_name, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.keys import key_status
@@ -66,7 +66,11 @@ class StatusResult:
     world_status: Mapping[str, Any]
     """The new status of the World, even if its write was throttled."""
     due_ms: tuple[int, ...]
-    """The deadlines in the statuses and the time of the next throttled write, in Unix milliseconds."""
+    """The deadlines in the statuses, in Unix milliseconds."""
+    facts: WorldFacts
+    """The complete input of the statuses."""
+    has_throttled: bool
+    """Whether a status with new heights has yet to be written."""
 
 
 @dataclass(frozen=True)
@@ -87,26 +91,28 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     previous_world = context.status_cache.with_written_status(raw_world)
     reported = (previous_world.get("status") or {}).get("undeclaredModules") or []
     undeclared = await read_undeclared(context.kube, facts, previous=reported)
-    new_status = world_status(dataclasses.replace(facts, undeclared_modules=undeclared), previous_world)
+    facts = dataclasses.replace(facts, undeclared_modules=undeclared)
+    new_status = world_status(facts, previous_world)
     own_events = [*world_events(previous_world, new_status)]
     member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts)]
 
     writes_world_last = _has_failed(raw_world)
-    if writes_world_last:
-        updates, events = member_updates, []
-    else:
-        updates, events = [_StatusUpdate(raw_world, new_status), *member_updates], [*own_events]
+    updates = (
+        member_updates if writes_world_last else [_StatusUpdate(raw_world, new_status, own_events), *member_updates]
+    )
     throttled = []
     for update in updates:
         if _differs_only_in_progress(context, update.stored, update.status):
             throttled.append(update)
-        elif await write_status(context, update.stored, update.status, update.events):
-            events += update.events
+        elif (
+            await write_status(context, update.stored, update.status, update.events) and update.stored is not raw_world
+        ):
+            # An event is derived from the stored status. It would be lost if a later write ended the reconcile first.
+            for event in update.events:
+                await post_event(context, raw_world, event)
         context.refreshed.add(uid_of(update.stored))
-    for event in events:
-        await post_event(context, raw_world, event)
     await _write_problem_annotation(context, raw_world, new_status)
-    next_write_ms = await _write_throttled(scope, throttled)
+    has_throttled = await _write_throttled(context, throttled, now_ms=scope.now_ms)
     if writes_world_last:
         await write_status(context, raw_world, new_status, own_events)
 
@@ -115,9 +121,30 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     due_ms = [milliseconds_of(deadline) for deadline in deadlines]
     statuses = [new_status, *(update.status for update in member_updates)]
     due_ms += [end_ms for end_ms in map(grace_end_ms, statuses) if end_ms is not None]
-    if next_write_ms is not None:
-        due_ms.append(next_write_ms)
-    return StatusResult(world_status=new_status, due_ms=tuple(due_ms))
+    return StatusResult(world_status=new_status, due_ms=tuple(due_ms), facts=facts, has_throttled=has_throttled)
+
+
+async def write_progress(context: Context, facts: WorldFacts) -> bool | None:
+    """Publish new block heights without a reconcile, and return whether a throttled status has yet to be written.
+
+    Write nothing and return None if the statuses would change in any other way, which only a reconcile may decide.
+    """
+    metadata = facts.topology.world.metadata
+    raw_world = await context.kube.get("World", metadata.namespace, metadata.name)
+    if raw_world is None or uid_of(raw_world) != metadata.uid:
+        return None
+    validators = by_name(resources_of(metadata.name, await context.kube.find("Validator", metadata.namespace)))
+    previous = context.status_cache.with_written_status
+    updates = [_StatusUpdate(raw_world, world_status(facts, previous(raw_world)))]
+    updates += [
+        _StatusUpdate(stored, validator_status(facts, node, previous(stored)))
+        for node in facts.validators
+        if (stored := validators.get(node.name))
+    ]
+    changed = [update for update in updates if update.status != previous(update.stored).get("status")]
+    if not all(_differs_only_in_progress(context, update.stored, update.status) for update in changed):
+        return None
+    return await _write_throttled(context, changed, now_ms=facts.now_ms)
 
 
 def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:
@@ -144,20 +171,14 @@ async def _key_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpda
     return updates
 
 
-async def _write_throttled(scope: WorldScope, updates: Sequence[_StatusUpdate]) -> int | None:
-    """Write at most one of the status updates that report only new blocks, if their rate limit allows it.
-
-    Return when the next one may be written, in Unix milliseconds, or None if no update is left.
-    """
-    context = scope.context
-    chosen = context.throttle.pick_next([update.stored for update in updates], now_ms=scope.now_ms)
+async def _write_throttled(context: Context, updates: Sequence[_StatusUpdate], *, now_ms: int) -> bool:
+    """Write at most one of the status updates that report only new blocks, and return whether any is left."""
+    chosen = context.throttle.pick_next([update.stored for update in updates], now_ms=now_ms)
     for update in updates:
         if update.stored is chosen:
             await write_status(context, update.stored, update.status)
-            context.throttle.record_write(update.stored, now_ms=scope.now_ms)
-    if all(update.stored is chosen for update in updates):
-        return None
-    return context.throttle.due_ms(scope.now_ms)
+            context.throttle.record_write(update.stored, now_ms=now_ms)
+    return any(update.stored is not chosen for update in updates)
 
 
 def _has_failed(world: Object) -> bool:

@@ -139,13 +139,13 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     ]
     missing = {node.name for node in without_pod if _should_run(scope, nodes, node)}
     has_new_start = not missing <= awaiting_pod
+    height, recorded = nodes.reached, scope.recorded_height
+    is_due = not recorded or height < recorded or has_new_start
+    if scope.genesis_config_map and height and is_due:
+        await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
+    # This follows the write. If the reconcile ends there, the next one must still see the start as new.
     awaiting_pod.clear()
     awaiting_pod.update(missing)
-    height, recorded = nodes.reached, scope.recorded_height
-    if not scope.genesis_config_map or not height or height == recorded:
-        return
-    if not recorded or height < recorded or has_new_start:
-        await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
 async def _record_restart_requests(scope: WorldScope) -> None:

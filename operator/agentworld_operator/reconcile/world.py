@@ -2,15 +2,15 @@
 
 A change reaches this module as follows:
 
-- ``app`` starts the controller and the watches. In ``watches``, kopf passes each event to ``Controller.on_event``.
-- ``controller`` maps the event to the World that it concerns, and adds that World to the work queue. It also adds a
-  World when a periodic poll of its nodes shows a change (``needs_reconcile``).
+- The watches keep ``cache`` up to date, which tells ``controller`` the World that each change concerns.
+- ``controller`` adds that World to the work queue. It also adds a World when a periodic poll of its nodes shows a
+  change other than new blocks (``progress``).
 - ``queue`` merges duplicates and gives each World to one worker at a time. The worker calls ``reconcile_world``
-  through the controller, which checks that this operator holds the Lease of the namespace.
+  through ``runner``, which serves its reads from the cache, or from the API server if it changes anything.
 - ``reconcile_world`` runs the eight numbered steps below. Step 5 creates the pods. The returned ``Outcome`` tells the
-  queue when to run again. The World's WorldModules are reconciled afterwards, in a queue of their own (``modules``).
+  queue when to run again. The World's WorldModules are reconciled afterwards, in a queue of their own.
 
-The reconcile is level-triggered: it ignores the event and starts from the API server and the nodes. It never waits for
+The reconcile is level-triggered: it ignores the event and starts from the objects and the nodes. It never waits for
 a change to take effect, but does what is possible now and leaves the rest to a later reconcile. Every step is
 idempotent, so the operator may be killed between any two writes.
 
@@ -33,16 +33,16 @@ import dataclasses
 from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
-from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, with_gateway_count
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
-from agentworld_operator.plan.pod_state import RESTART_GRACE_MS, PodState
+from agentworld_operator.plan.pod_state import RESTART_GRACE_MS
 from agentworld_operator.plan.restarts import with_restart_requests
 from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
 from agentworld_operator.reconcile.access import (
     access_references,
+    issuer_of,
     parse_access_settings,
     reconcile_access,
     update_access_early,
@@ -52,10 +52,10 @@ from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.bucket import read_hibernated_height
 from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orphaned_resources
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.events import post_world_event
+from agentworld_operator.reconcile.events import condition_of, post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
-from agentworld_operator.reconcile.ledger_access import LedgerAccess, build_ledger_access
+from agentworld_operator.reconcile.ledger_access import build_ledger_access
 from agentworld_operator.reconcile.membership import (
     advance_membership,
     build_party_card,
@@ -63,13 +63,10 @@ from agentworld_operator.reconcile.membership import (
     repair_identities,
 )
 from agentworld_operator.reconcile.observe import observe_cluster, observe_nodes
+from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.poll import (
-    Fingerprint,
     fingerprint,
-    has_drafts,
     poll_nodes,
-    poll_statuses,
-    startups_of,
 )
 from agentworld_operator.reconcile.read import read_referenced, read_world
 from agentworld_operator.reconcile.redelivery import redeliver
@@ -87,47 +84,13 @@ from agentworld_operator.status.facts import WorldFacts
 FOLLOW_UP_SECONDS = 1.0
 """The requeue delay after a change that the nodes must react to. It is also the shortest delay."""
 
-RETRY_SECONDS = 5.0
-"""The requeue delay while the World waits for something that no watch reports, such as a Secret of the user."""
-
-REREAD_MS = 30_000
-"""The requeue delay of a World with genesis ConfigMaps or key Secrets of the user, which no watch or poll covers."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Outcome:
-    """The result of a reconcile for the controller: when to run again, what to poll until then, and metrics."""
-
-    exists: bool = True
-    """False if the World is deleted or being deleted."""
-    requeue_seconds: float | None = None
-    """The delay until the next reconcile, or None to wait for an event or a change that polling finds."""
-    pods: tuple[PodState, ...] = ()
-    """The pods to poll."""
-    fingerprint: Fingerprint = dataclasses.field(default_factory=Fingerprint)
-    """The relevant part of the nodes' statuses, to compare with later polls."""
-    startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """The progress of the nodes that were loading their data directories, by pod name."""
-    referenced: Mapping[Reference, Object | None] = dataclasses.field(default_factory=dict, repr=False)
-    """The user's Secrets and Services that the World refers to, such as its certificate. No watch covers them."""
-    degraded_reason: str = ""
-    """The reason why the World is Degraded or invalid, or an empty string."""
-    unconfirmed: int = 0
-    """The number of revoked keys that some node has not confirmed."""
-    outdated: int = 0
-    """The number of pods and Deployments that a rollout has yet to replace."""
-    is_party: bool = False
-    """Whether the World is one party of a shared world."""
-    ledger: LedgerAccess | None = None
-    """The keys and nodes with which the World's modules are deployed, or None while nothing may be changed."""
-
 
 async def reconcile_world(context: Context, namespace: str, name: str) -> Outcome:
     """Bring one World as close to its manifests as is possible now, and write its status."""
     context.refreshed.clear()
     await delete_leftovers(context, namespace)
 
-    # 1. Read the World and all of its objects from the API server.
+    # 1. Read the World and all of its objects.
     raw_world = await context.kube.get("World", namespace, name)
     if raw_world is None or is_deleting(raw_world):
         # The garbage collector deletes the World's objects by their owner references. We must not hold that up.
@@ -145,7 +108,7 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         await update_access_early(context, applier, world, access_secrets)
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
-        return Outcome(degraded_reason=reasons.INVALID_SPEC, referenced=access_secrets)
+        return Outcome(degraded_reason=reasons.INVALID_SPEC)
 
     # 2. Plan the nodes. Then adopt the objects of a deleted World of this name, or restore the World from its bucket.
     world = snapshot.world
@@ -187,6 +150,7 @@ async def _reconcile_valid_world(
     # workloads, because a validator must leave the membership directory before its pod is deleted.
     reports = await poll_nodes(scope, genesis_result.genesis_hash)
     access = await reconcile_access(scope, referenced, reports, acting=acting)
+    issuer_revision = scope.context.cluster_issuer.revision
     membership = await advance_membership(scope, genesis_result, reports, acting=acting)
     nodes = observe_nodes(scope, genesis_result, reports, membership)
     card = build_party_card(scope)
@@ -234,10 +198,13 @@ async def _reconcile_valid_world(
     written = await write_statuses(scope, facts)
     return Outcome(
         requeue_seconds=_requeue_seconds(scope, facts, results, written, acting=acting),
+        is_waiting=adoption.retry_seconds is None and _has_unwatched_wait(scope, facts),
         pods=tuple(scope.backend.pods.values()),
         fingerprint=fingerprint(facts.statuses),
         startups=nodes.startups,
-        referenced=referenced,
+        facts=written.facts if _is_steady(written.world_status) else None,
+        has_throttled=written.has_throttled,
+        issuer_revision=issuer_revision if issuer_of(world) else None,
         degraded_reason=degraded_reason_of(written.world_status),
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),
@@ -262,8 +229,6 @@ def _requeue_seconds(
         return FOLLOW_UP_SECONDS
     if results.adoption.retry_seconds is not None:
         return results.adoption.retry_seconds
-    if _has_unwatched_wait(scope, facts):
-        return RETRY_SECONDS
     due_ms = [*facts.membership.due_ms, facts.membership.refused_until_ms, *results.due_ms, *written.due_ms]
     # A pod that never comes back from a restart causes no event.
     due_ms += [facts.cluster.pod(name).since_ms + RESTART_GRACE_MS for name in facts.restarting]
@@ -271,18 +236,16 @@ def _requeue_seconds(
     if acting and facts.reached < scope.recorded_height:
         # The user has accepted a loss of blocks. Now that the status has the lower height, it can be recorded.
         due_ms.append(scope.now_ms + 1)
-    if results.changed_artifacts is not None or _has_key_secrets(scope):
-        due_ms.append(scope.now_ms + REREAD_MS)
     upcoming_ms = [time_ms for time_ms in due_ms if time_ms > scope.now_ms]
     if not upcoming_ms:
         return None
     return max((min(upcoming_ms) - scope.now_ms) / 1000, FOLLOW_UP_SECONDS)
 
 
-def _has_key_secrets(scope: WorldScope) -> bool:
-    """Return whether a signing key or a network identity comes from a Secret of the user."""
-    has_identity = any(validator.spec.identity.secret_ref for validator in scope.topology.validators)
-    return has_identity or any(key.spec.secret_ref for key in scope.topology.keys)
+def _is_steady(status: Mapping[str, object]) -> bool:
+    """Return whether a World is ready and has no change in progress, so that no step waits for a new block."""
+    is_ready = condition_of(status, reasons.READY).get("status") == reasons.TRUE
+    return is_ready and condition_of(status, reasons.PROGRESSING).get("status") != reasons.TRUE
 
 
 def _has_unwatched_wait(scope: WorldScope, facts: WorldFacts) -> bool:
@@ -292,23 +255,3 @@ def _has_unwatched_wait(scope: WorldScope, facts: WorldFacts) -> bool:
     is_blocked = facts.blocker or facts.cluster.foreign or facts.cluster.refused or facts.route_problems
     lacks_token = any(condition.reason == reasons.TOKEN_UNUSABLE for condition in facts.access_conditions)
     return bool(is_fetching_genesis or lacks_input or is_blocked or lacks_token)
-
-
-async def needs_reconcile(context: Context, outcome: Outcome, *, blocks: bool = True) -> bool:
-    """Poll a World's nodes and referenced objects, and return whether they have changed since its last reconcile.
-
-    New block heights alone count as a change only if ``blocks`` is true. For a party of a shared world, any draft that
-    waits for signatures counts as a change.
-    """
-    # This comes first, so that a revoked token does not wait for the timeout of a node that does not respond.
-    if await read_referenced(context.kube, outcome.referenced) != outcome.referenced:
-        return True
-    statuses = await poll_statuses(context, outcome.pods)
-    current = fingerprint(statuses)
-    if current.facts != outcome.fingerprint.facts:
-        return True
-    if blocks and current.heights != outcome.fingerprint.heights:
-        return True
-    if startups_of(context, outcome.pods) != outcome.startups:
-        return True
-    return outcome.is_party and await has_drafts(context, [pod for pod in outcome.pods if pod.name in statuses])

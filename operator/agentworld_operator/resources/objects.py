@@ -74,6 +74,11 @@ def uid_of(obj: Mapping[str, Any]) -> str:
     return str(obj["metadata"].get("uid", ""))
 
 
+def version_of(obj: Mapping[str, Any]) -> int:
+    """Return the object's resourceVersion as a number. Of two objects of one kind, the newer has the greater one."""
+    return int(obj["metadata"]["resourceVersion"])
+
+
 def is_name(text: str) -> bool:
     """Return whether the text is a valid Kubernetes object name or UID.
 

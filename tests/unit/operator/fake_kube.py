@@ -1,19 +1,22 @@
 """An in-memory Kubernetes API server.
 
-It implements only what the operator relies on: resource versions, server-side apply, merge patches, status, finalizers
-and garbage collection. It is strict about these: a no-op write keeps the resource version, and changes to an immutable
-ConfigMap or a pod spec are rejected. A test can make any write fail or kill the operator.
+It implements only what the operator relies on: resource versions, watches, server-side apply, merge patches, status,
+finalizers and garbage collection. It is strict about these: a no-op write keeps the resource version, and changes to an
+immutable ConfigMap or a pod spec are rejected. A test can make any write fail or kill the operator.
 """
 
+import asyncio
 import base64
 import copy
 import json
 import marshal
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
 from agentworld_operator.fence import check_fence
+from agentworld_operator.kube import Page, Query
 
 Object = dict[str, Any]
 Key = tuple[str, str, str]
@@ -24,7 +27,7 @@ class Killed(BaseException):
 
 
 class FakeKube:
-    """A fake of ``KubernetesApi``.
+    """A fake of ``ApiClient``.
 
     ``writes`` records every requested write as "verb kind name", including no-op writes. Writes listed in ``forbidden``
     fail with status 403. Write number ``kill_at`` raises Killed, before or after it takes effect (``kill_before``).
@@ -43,24 +46,62 @@ class FakeKube:
         self.time = "2026-01-01T00:00:00Z"
         self.prune: Callable[[Object], None] = lambda _wanted: None
         """Called on each updated object, to drop the fields that the CRDs of an older release do not have."""
-        self.on_change: Callable[[str, Object], None] = lambda _event, _obj: None
-        """Called with the event type and the object after each change, like a watch."""
+        self.reads: Counter[str] = Counter()
+        """The number of gets and lists by kind."""
+        self.fetched: dict[Key, str | None] = {}
+        """The resourceVersion that the last get of each object has returned."""
+        self.lagging = False
+        """While this is true, the watches hold back their events."""
+        self.watches: list[asyncio.Queue[None]] = []
+        """A queue for each open watch, which wakes it."""
+        self._history: list[tuple[int, str, Object]] = []
 
     def __deepcopy__(self, _memo: object) -> "FakeKube":
         twin = copy.copy(self)
         twin.objects, twin._applied, twin.writes, twin.forbidden = _read(
             (self.objects, self._applied, self.writes, self.forbidden)
         )
+        twin.reads, twin.fetched, twin.watches, twin._history = Counter(), {}, [], []
         return twin
 
     # The interface that the operator uses
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        return _read(self.objects.get((kind, namespace, name)))
+        self.reads[kind] += 1
+        live = self.objects.get((kind, namespace, name))
+        self.fetched[kind, namespace, name] = live and live["metadata"]["resourceVersion"]
+        return _read(live)
 
     async def find(self, kind: str, namespace: str | None, *, labels: Mapping[str, str] | None = None) -> list[Object]:
+        self.reads[kind] += 1
         found = sorted(key for key in self.objects if key[0] == kind and namespace in (None, key[1]))
         return [_read(obj) for key in found if has_labels(obj := self.objects[key], labels or {})]
+
+    async def pages(self, query: Query) -> AsyncIterator[Page]:
+        listed = await self.find(query.kind, query.namespace)
+        yield Page([obj for obj in listed if matches(query, obj)], str(self.version))
+
+    async def current_version(self, query: Query) -> str:
+        await self.find(query.kind, query.namespace)
+        return str(self.version)
+
+    async def watch(self, query: Query, version: str, *, seconds: int | None) -> AsyncIterator[tuple[str, Object]]:
+        wakeups: asyncio.Queue[None] = asyncio.Queue()
+        self.watches.append(wakeups)
+        position, ends_at = 0, seconds and asyncio.get_running_loop().time() + seconds
+        try:
+            while True:
+                while position < len(self._history) and not self.lagging:
+                    changed_at, event, obj = self._history[position]
+                    position += 1
+                    if changed_at > int(version) and matches(query, obj):
+                        yield event, _read({"metadata": obj["metadata"]} if query.metadata_only else obj)
+                async with asyncio.timeout_at(ends_at):
+                    await wakeups.get()
+        except TimeoutError:
+            return
+        finally:
+            self.watches.remove(wakeups)
 
     async def create(self, obj: Object) -> Object:
         with self._writing("create", obj["kind"], obj["metadata"]["name"]):
@@ -83,9 +124,12 @@ class FakeKube:
         with self._writing("patch", kind, name):
             return _read(self.merge(kind, name, patch, namespace=namespace))
 
-    async def patch_status(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
+    async def patch_status(
+        self, kind: str, namespace: str, name: str, patch: Mapping[str, Any], version: str = ""
+    ) -> Object:
         with self._writing("status", kind, name):
-            return _read(self.merge(kind, name, {"status": patch}, namespace=namespace))
+            condition = {"metadata": {"resourceVersion": version}} if version else {}
+            return _read(self.merge(kind, name, {**condition, "status": patch}, namespace=namespace))
 
     async def delete(self, kind: str, namespace: str, name: str, *, uid: str) -> None:
         with self._writing("delete", kind, name):
@@ -136,10 +180,21 @@ class FakeKube:
         else:
             self._drop(key)
 
+    def catch_up(self) -> None:
+        """End ``lagging``, and let the watches deliver the events that they have held back."""
+        self.lagging = False
+        for wakeups in self.watches:
+            wakeups.put_nowait(None)
+
+    def _announce(self, event: str, obj: Object) -> None:
+        self._history.append((self.version, event, obj))
+        if not self.lagging:
+            self.catch_up()
+
     def _drop(self, key: Key) -> None:
         gone = self.objects.pop(key)
         self.version += 1
-        self.on_change("DELETED", {**gone, "metadata": {**gone["metadata"], "resourceVersion": str(self.version)}})
+        self._announce("DELETED", {**gone, "metadata": {**gone["metadata"], "resourceVersion": str(self.version)}})
         self._applied.pop(key, None)
         uid = gone["metadata"]["uid"]
         for other, obj in list(self.objects.items()):
@@ -165,7 +220,7 @@ class FakeKube:
         self.version += 1
         event = "MODIFIED" if "resourceVersion" in obj["metadata"] else "ADDED"
         obj["metadata"]["resourceVersion"] = str(self.version)
-        self.on_change(event, obj)
+        self._announce(event, obj)
         return obj
 
     def _writing(self, verb: str, kind: str, name: str) -> "_Write":
@@ -225,6 +280,16 @@ def _with_defaults(obj: Object) -> Object:
 
 def _key(obj: Object) -> Key:
     return (obj["kind"], obj["metadata"]["namespace"], obj["metadata"]["name"])
+
+
+def matches(query: Query, obj: Object) -> bool:
+    """Return whether an object has the kind, the namespace, the labels and the name that a query asks for."""
+    metadata = obj["metadata"]
+    if obj["kind"] != query.kind or query.namespace not in (None, metadata["namespace"]):
+        return False
+    labels, terms = metadata.get("labels") or {}, [term.partition("=") for term in query.labels.split(",") if term]
+    has_all_labels = all(labels.get(key) == value if equals else key in labels for key, equals, value in terms)
+    return has_all_labels and query.fields in ("", f"metadata.name={metadata['name']}")
 
 
 def has_labels(obj: Object, labels: Mapping[str, str]) -> bool:

@@ -7,10 +7,13 @@ from collections.abc import Callable
 from typing import Any
 
 from agentworld_client.util.clock import timestamp
+from agentworld_operator.cache.references import REFERENCED_KINDS
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.pods import Image
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.world import Outcome, reconcile_world
+from agentworld_operator.reconcile.outcome import Outcome
+from agentworld_operator.reconcile.progress import poll_world
+from agentworld_operator.reconcile.world import reconcile_world
 from agentworld_operator.settings import Settings
 from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest
@@ -78,6 +81,7 @@ class Harness:
     async def once(self) -> Outcome:
         """Run one reconcile, then advance the nodes by one step and the clock by five seconds."""
         self.kube.time = timestamp(self.now_ms)
+        self.kube.fetched.clear()
         try:
             self.outcome = await reconcile_world(self.context, "default", self.name)
         except Conflict:
@@ -88,6 +92,14 @@ class Harness:
         self.nodes.step()
         self.now_ms += 5_000
         return self.outcome
+
+    async def needs_reconcile(self, outcome: Outcome | None = None) -> bool:
+        """Return whether a poll finds more than new blocks, or a user's object that the reconcile read has changed."""
+        for key, version in self.kube.fetched.items():
+            live = self.kube.objects.get(key)
+            if key[0] in REFERENCED_KINDS and (live and live["metadata"]["resourceVersion"]) != version:
+                return True
+        return await poll_world(self.context, outcome or self.outcome) is None
 
     async def settle(self, *, limit: int = 60) -> int:
         """Reconcile until nothing has changed twice in a row, and return the number of reconciles before the last.

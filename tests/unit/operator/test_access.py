@@ -13,7 +13,6 @@ from agentworld_core.access import AccessPolicy
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.pod_state import is_protected
-from agentworld_operator.reconcile.world import needs_reconcile
 from agentworld_operator.resources.objects import data_of, to_base64
 from tests.authority import Authority
 from tests.unit.operator import buckets
@@ -118,7 +117,7 @@ async def test_gateways_keep_serving_until_the_first_certificate_is_issued() -> 
     assert condition(harness, "CertificateValid") == ("False", "CertificateUnusable")
     assert [condition(harness), condition(harness, "Degraded")[0]] == [("False", "AccessPending"), "True"]
     write_certificate(harness, days_left=3)
-    assert await needs_reconcile(harness.context, harness.outcome)
+    assert await harness.needs_reconcile()
     await harness.settle()
     assert [condition(harness), condition(harness, "CertificateValid")] == [APPLIED, ("False", "ExpiringSoon")]
     assert [condition(harness, kind)[0] for kind in ("Degraded", "Stalled", "Reconciling")] == ["False"] * 3
@@ -175,7 +174,7 @@ async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> No
     ]
     assert (condition(harness, "Ready"), len(harness.events("TokenUnusable"))) == (APPLIED, 1)
     write_secret(harness, "mine", {"token": VALUE})
-    assert await needs_reconcile(harness.context, harness.outcome)
+    assert await harness.needs_reconcile()
     await harness.settle()
     assert (condition(harness), len(accepting(harness, VALUE))) == (APPLIED, 2)
 

@@ -237,7 +237,7 @@ async def test_deletion_policy_delete_applies_even_if_set_just_before_the_deleti
     world = harness.kube.read("World", "aurora")
     harness.kube.remove("World", "aurora")
     assert "PersistentVolumeClaim" in kinds(harness)
-    Controller(harness.context).on_event("World", "DELETED", world)
+    Controller(harness.kube, harness.context).on_event("World", "DELETED", world)
     await harness.once()
     assert kinds(harness) == set()
 
@@ -251,7 +251,7 @@ async def test_orphaned_objects_are_kept_despite_deletion_policy_delete() -> Non
     orphan(harness)
     # In the DELETED event, the object still has the finalizer whose removal completed the deletion.
     world["metadata"]["finalizers"] = ["orphan"]
-    Controller(harness.context).on_event("World", "DELETED", world)
+    Controller(harness.kube, harness.context).on_event("World", "DELETED", world)
     await harness.once()
     assert data(harness) == before
     assert len(harness.kube.names("PersistentVolumeClaim")) == 4

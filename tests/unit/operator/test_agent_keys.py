@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from typing import Any
 from unittest.mock import AsyncMock
@@ -13,13 +14,12 @@ from agentworld_control.agent_keys.plan import Plan
 from agentworld_core.errors import NotAvailable
 from agentworld_operator.agent_keys import reconcile
 from agentworld_operator.agent_keys.reconcile import KeysOutcome
-from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.status.kstatus import GRACE_MS
 from tests.unit.control.test_module_deployment import World, world
 from tests.unit.node.material import signer
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_tenants import KEY, leading_controller, started
+from tests.unit.operator.operating import operating
 from tests.waiting import eventually
 
 __all__ = ["world"]
@@ -138,36 +138,32 @@ async def test_a_failed_withdrawal_is_repeated(harness: Harness, monkeypatch: py
     assert "no answer" in harness.message("AgentKey", "ada", "Ready")
 
 
-async def test_settled_keys_are_checked_only_after_an_edit_or_a_relist(harness: Harness) -> None:
-    operator = await leading_controller(harness)
-    keys = operator._agent_keys
+@pytest.mark.slow
+async def test_settled_keys_are_checked_only_after_an_edit_or_at_a_resync(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(KeyAssigner, "assign", AsyncMock(return_value=Plan({})))
+    async with operating(harness) as operator:
 
-    async def is_checked() -> bool:
-        await operator._reconcile(KEY)
-        if keys.queue._due.pop(KEY, None) is None:
-            return False
-        await keys._reconcile(KEY)
-        return True
+        async def is_checked_within(seconds: float) -> bool:
+            before = operator.agent_keys.queue.done
+            await asyncio.sleep(seconds)
+            return operator.agent_keys.queue.done > before
 
-    assert await is_checked(), "a resource may have been deleted while no operator was running"
-    await operator.relist()
-    assert not await is_checked()
-    harness.kube.merge("World", "aurora", {"spec": {"paused": True}})
-    apply(harness, banned=True)
-    operator.on_event("AgentKey", "ADDED", harness.kube.read("AgentKey", "ada"))
-    assert keys.queue.depth() == 1, "a ban does not wait for the World's reconcile"
-    assert [await is_checked(), await is_checked()] == [True, False]
-    await operator.relist()
-    assert [await is_checked(), await is_checked()] == [True, False]
-    operator.on_event("World", "MODIFIED", harness.kube.read("World", "aurora"))
-    assert [await is_checked(), await is_checked()] == [True, False]
+        assert await is_checked_within(5), "a resource may have been deleted while no operator was running"
+        assert not await is_checked_within(400), "a World without AgentKeys needs no resync"
+        harness.kube.merge("World", "aurora", {"spec": {"paused": True}})
+        apply(harness, banned=True)
+        assert [await is_checked_within(5), await is_checked_within(60)] == [True, False]
+        assert await is_checked_within(360)
 
 
-async def test_a_standby_operator_keeps_no_memory_of_events(harness: Harness) -> None:
-    operator = Controller(harness.context)
-    operator.on_event("World", "ADDED", harness.kube.read("World", "aurora"))
-    await operator._reconcile(KEY)
-    assert not operator._agent_keys._unsettled
+async def test_a_ban_does_not_wait_for_the_reconcile_of_its_world(harness: Harness) -> None:
+    async with operating(harness) as operator:
+        await asyncio.sleep(5)
+        apply(harness, banned=True)
+        operator.on_event("AgentKey", "ADDED", harness.kube.read("AgentKey", "ada"))
+        assert operator.agent_keys.queue.depth() == 1
 
 
 @pytest.mark.parametrize("status", [403, 404])
@@ -183,9 +179,8 @@ async def test_a_missing_crd_stops_neither_worlds_nor_modules(
 
     monkeypatch.setattr(harness.kube, "find", find_others)
     monkeypatch.setattr(KeyAssigner, "assign", assign)
-    operator = Controller(harness.context)
-    async with started(operator):
-        await eventually(lambda: operator._agent_keys.queue.done > 0)
+    async with operating(harness) as operator:
+        await eventually(lambda: operator.agent_keys.queue.done > 0)
     assert operator.readiness_error() is None
     assert operator.scopes[None].kinds == ("World", "Validator", "MembershipKey", "WorldModule")
     assign.assert_not_called()

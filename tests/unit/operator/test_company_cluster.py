@@ -17,7 +17,6 @@ from agentworld_operator.plan.gateway_budget import MAX_WAIT_MS, gateway_budget
 from agentworld_operator.plan.identity_grants import check_grant, parse_grants
 from agentworld_operator.plan.pods import Image, validator_pod
 from agentworld_operator.reconcile.bucket import read_restore_point
-from agentworld_operator.reconcile.world import needs_reconcile
 from agentworld_operator.resources.objects import data_of
 from tests.private_cloud import create_certificates, private_cloud
 from tests.unit.core.manifests.samples import world
@@ -45,7 +44,7 @@ async def test_bundle_is_reported_until_it_is_valid_and_needs_no_restart() -> No
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ReferenceUnusable")
     harness.kube.put(bundle("text"))
-    assert await needs_reconcile(harness.context, harness.outcome)
+    assert await harness.needs_reconcile()
     await harness.settle()
     assert "no certificate" in harness.message("World", "aurora", "Degraded")
     ca, _ = create_certificates()
@@ -120,7 +119,7 @@ async def test_pods_are_replaced_only_when_the_value_of_a_variable_changes() -> 
     harness.kube.merge("Secret", "proxy", {"data": {"other": "Yg=="}})
     assert await pods() == before
     harness.kube.merge("Secret", "proxy", {"data": {"url": "Yg=="}})
-    assert await needs_reconcile(harness.context, harness.outcome)
+    assert await harness.needs_reconcile()
     assert all(new != old for new, old in zip(await pods(), before, strict=True))
 
 

@@ -9,7 +9,6 @@ from agentworld_core.planning.topology import plan_world
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import services
 from agentworld_operator.plan.routes import build_routes
-from agentworld_operator.reconcile.world import RETRY_SECONDS
 from tests.unit.core.manifests.samples import world
 from tests.unit.operator.harness import Harness, running
 
@@ -101,7 +100,7 @@ async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(
     await harness.settle()
     assert degraded(harness) == FAILED
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
-    assert harness.outcome.requeue_seconds == RETRY_SECONDS
+    assert harness.outcome.is_waiting
 
 
 async def test_a_rejected_ingress_is_reported_and_retried(text_snapshot: SnapshotAssertion) -> None:

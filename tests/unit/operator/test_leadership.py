@@ -1,24 +1,26 @@
-"""Tests of leader election per namespace: mutual exclusion, failover, and reporting a competing operator."""
+"""Tests of leader election and of the claims of namespaces: mutual exclusion, failover, and cost."""
 
 import asyncio
-import dataclasses
-from contextlib import suppress
+import contextlib
+import random
 from typing import Any
 
 import pytest
 
+from agentworld_control.operator_lease import LEASE
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_operator.controller import Controller, WorldKey
 from agentworld_operator.errors import KubernetesError, NotLeading
-from agentworld_operator.leadership import LEASE, TIMINGS, Leadership
+from agentworld_operator.kept_lease import RETRY_SECONDS, KeptLease
+from agentworld_operator.leadership import Leadership
+from agentworld_operator.queue import Priority
 from agentworld_operator.settings import Settings
+from tests.effort import few_of
 from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.operating import KEY, create_controller, operating, reconciled
 from tests.waiting import eventually
 
 NAMESPACE = "default"
-KEY = WorldKey(NAMESPACE, "aurora")
-RETRY = TIMINGS.retry_period_ms / 1000
 
 
 class Clock:
@@ -32,20 +34,19 @@ class Clock:
 
 
 class Operator:
-    """One candidate for the Lease. It stands in for the controller and records the callbacks."""
+    """One replica. It stands in for the controller and records the callbacks."""
 
     def __init__(self, kube: FakeKube, name: str, clock: Clock):
+        self.kube = kube
         self.needed = True
-        self.led = 0
         self.others: list[str] = []
-        self.leadership = Leadership(kube, name, self, clock=clock)
-        self.leadership.join(NAMESPACE)
+        self.leadership = Leadership(kube, Settings(own_namespace="system", own_name=name), self, clock=clock)
 
     def has_worlds(self, _namespace: str) -> bool:
         return self.needed
 
-    def on_lease_acquired(self, _namespace: str) -> None:
-        self.led += 1
+    def on_leading(self, _namespace: str | None) -> None:
+        pass
 
     async def report_other_operator(self, _namespace: str, other: str) -> None:
         self.others.append(other)
@@ -53,61 +54,150 @@ class Operator:
     async def report_lease_failure(self, _namespace: str, _error: KubernetesError) -> None:
         pass
 
-    async def turn(self) -> bool:
-        """Try once to acquire or renew the Lease, and return whether this operator is the leader."""
+    async def turn(self, *, watches: bool = True) -> bool:
+        """Run the periodic work once, and return whether this operator has claimed the namespace."""
+        await self.leadership.election.sync()
+        if watches and (lease := self.kube.objects.get(("Lease", NAMESPACE, LEASE))):
+            self.leadership.on_lease_event(lease)
+        await self.leadership.claim(NAMESPACE)
         await self.leadership.sync_lease(NAMESPACE)
-        return self.leads
-
-    @property
-    def leads(self) -> bool:
         return self.leadership.term(NAMESPACE) is not None
 
+    async def prepare_write(self) -> bool:
+        """Renew the namespace's Lease as a reconcile does, and return whether that has succeeded."""
+        if (term := self.leadership.term(NAMESPACE)) is None:
+            return False
+        try:
+            async with self.leadership.holding(NAMESPACE, term):
+                return True
+        except NotLeading:
+            return False
 
-def two_operators() -> tuple[FakeKube, Clock, Operator, Operator]:
+    @property
+    def may_write(self) -> bool:
+        """Whether the fence of a reconcile would let a write pass."""
+        if (term := self.leadership.term(NAMESPACE)) is None:
+            return False
+        try:
+            self.leadership.check_held(NAMESPACE, term)
+        except NotLeading:
+            return False
+        return True
+
+
+class ReleasedOperator:
+    """The election of release 0.2.0: it renews the Lease of the namespace all the time, and knows no annotations."""
+
+    def __init__(self, kube: FakeKube, name: str, clock: Clock):
+        self.lease = KeptLease(kube, NAMESPACE, LEASE, identity=f"system/{name}", clock=clock)
+
+    async def turn(self, *, wanted: bool = True, **_: bool) -> bool:
+        await self.lease.read()
+        await self.lease.advance(wanted=wanted)
+        return self.may_write
+
+    prepare_write = turn
+
+    @property
+    def may_write(self) -> bool:
+        return self.lease.is_held
+
+
+def operators(*names: str) -> tuple[Any, ...]:
+    """Return a cluster, a clock and an operator for each pod name. A name with ``old`` in it runs 0.2.0."""
     kube, clock = FakeKube(), Clock()
-    return kube, clock, Operator(kube, "one", clock), Operator(kube, "two", clock)
+    return kube, clock, *((ReleasedOperator if "old" in name else Operator)(kube, name, clock) for name in names)
 
 
-async def test_one_operator_leads_and_the_other_reports_the_leader() -> None:
-    _, clock, one, other = two_operators()
+async def seconds_until_it_leads(operator: Any, clock: Clock) -> float:
+    began = clock.now
+    while not await operator.turn():
+        clock.now += RETRY_SECONDS
+        assert clock.now - began < 120
+    return clock.now - began
+
+
+async def test_a_quiet_namespace_costs_no_requests() -> None:
+    kube, clock, one = operators("aw-1-a")
     assert await one.turn()
-    for _ in range(8):
-        assert not await other.turn()
-        clock.now += RETRY
+    kube.writes.clear()
+    kube.reads.clear()
+    for _ in range(15):
+        clock.now += RETRY_SECONDS
         assert await one.turn()
-    assert (one.led, other.led, one.others, other.others) == (1, 0, [], ["one"])
+    assert (kube.writes, kube.reads) == ([f"patch Lease {one.leadership.election.lease.name}"] * 15, {})
+    assert not one.may_write
+    assert (await one.prepare_write(), one.may_write, kube.writes[15:]) == (True, True, [f"patch Lease {LEASE}"])
+
+
+async def test_an_idle_installation_keeps_its_namespace_and_the_other_one_reports_it() -> None:
+    _, clock, one, other = operators("one-1-a", "two-1-a")
+    assert await one.turn()
+    for _ in range(60):
+        assert not await other.turn()
+        clock.now += RETRY_SECONDS
+        assert await one.turn()
+    assert (one.others, other.others) == ([], ["system/one-1-a"])
     assert (one.leadership.held, one.leadership.held_by_others) == (1, 0)
     assert (other.leadership.held, other.leadership.held_by_others) == (0, 1)
-
-
-async def test_released_lease_is_taken_over_immediately_with_a_new_term() -> None:
-    _, _, one, other = two_operators()
-    await one.turn()
-    first = one.leadership.term(NAMESPACE)
-    assert not await other.turn()
-    await one.leadership.release()
-    assert not one.leads
-    assert await other.turn()
-    assert first is not None
-    with pytest.raises(NotLeading):
-        other.leadership.check(NAMESPACE, first)
-
-
-async def test_failover_after_a_crash_waits_until_the_old_leader_has_timed_out() -> None:
-    _, clock, one, other = two_operators()
-    await one.turn()
-    await other.turn()
-    began = clock.now
-    while not await other.turn():
-        clock.now += 0.5
-        assert not (one.leads and other.leads)
-        assert clock.now - began < 60
-    assert not one.leads
+    assert 20 <= await seconds_until_it_leads(other, clock) <= 44, "after the first one is uninstalled"
     assert not await one.turn()
 
 
+@pytest.mark.parametrize(("is_clean", "seconds"), [(True, 0), (False, 20)])
+async def test_the_standby_takes_over_all_namespaces_as_soon_as_it_is_elected(is_clean: bool, seconds: int) -> None:
+    _, clock, one, standby = operators("aw-1-a", "aw-2-b")
+    await one.turn()
+    first = one.leadership.term(NAMESPACE)
+    assert not await standby.turn()
+    if is_clean:
+        await one.leadership.election.release()
+    assert await seconds_until_it_leads(standby, clock) == seconds
+    assert (one.may_write, standby.may_write, standby.others) == (False, True, [])
+    with pytest.raises(NotLeading):
+        standby.leadership.check_claimed(NAMESPACE, first)
+
+
+async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help() -> None:
+    _, clock, old, new, restored = operators("aw-old-a", "aw-2-b", "aw-old-c")
+    for _ in range(10):
+        assert (await old.turn(), await new.turn()) == (True, False)
+        clock.now += RETRY_SECONDS
+    await old.turn(wanted=False)
+    assert (await new.turn(), new.others) == (True, [])
+    assert await seconds_until_it_leads(restored, clock) == 20
+    await new.leadership.election.sync()
+    assert not await new.prepare_write(), "although its watch has not told it"
+
+
+async def test_replicas_without_permission_for_their_election_compete_for_the_namespace() -> None:
+    kube, clock, one, standby = operators("aw-1-a", "aw-1-b")
+    kube.forbidden = [f"create Lease {one.leadership.election.lease.name}"]
+    for _ in range(20):
+        assert (await one.turn(), await standby.turn()) == (True, False)
+        clock.now += RETRY_SECONDS
+    assert await seconds_until_it_leads(standby, clock) <= 44
+    assert standby.others == []
+
+
+@pytest.mark.parametrize("seed", few_of(range(20)))
+async def test_no_two_operators_may_write_at_once_whichever_are_frozen_or_miss_events(seed: int) -> None:
+    _, clock, *all_operators = operators("aw-1-a", "aw-1-b", "other-1-a", "aw-old-a")
+    rng, writers, awake = random.Random(seed), set(), all_operators
+    for step in range(1500):
+        if step % 40 == 0:
+            awake = rng.sample(all_operators, rng.randint(1, 3))
+        operator = rng.choice(awake)
+        await (operator.prepare_write() if rng.random() < 0.3 else operator.turn(watches=rng.random() < 0.7))
+        allowed = [index for index, candidate in enumerate(all_operators) if candidate.may_write]
+        assert len(allowed) <= 1
+        writers.update(allowed)
+        clock.now += rng.uniform(0, 2)
+    assert len(writers) >= 3
+
+
 async def test_lease_of_a_namespace_without_worlds_is_released() -> None:
-    kube, _, one, other = two_operators()
+    kube, _, one, other = operators("one-1-a", "two-1-a")
     await one.turn()
     one.needed = False
     assert await one.leadership.sync_lease(NAMESPACE) is None
@@ -115,50 +205,45 @@ async def test_lease_of_a_namespace_without_worlds_is_released() -> None:
     assert await other.turn()
 
 
+async def test_a_deleted_lease_is_created_again_in_a_new_term() -> None:
+    kube, clock, one = operators("aw-1-a")
+    await one.turn()
+    first = one.leadership.term(NAMESPACE)
+    kube.remove("Lease", LEASE)
+    clock.now += RETRY_SECONDS
+    assert not await one.prepare_write()
+    assert (await one.turn(), one.may_write, one.leadership.term(NAMESPACE) > first) == (True, True, True)
+
+
 async def test_terminating_namespace_needs_no_lease_for_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
-    kube, clock = FakeKube(), Clock()
+    kube, _, only, other = operators("one-1-a", "two-1-a")
+    await only.leadership.election.sync()
 
     async def create(_obj: Any) -> Any:
         raise KubernetesError("unable to create new content in namespace default: it is being terminated", status=403)
 
     monkeypatch.setattr(kube, "create", create)
-    only = Operator(kube, "one", clock)
-    assert await only.turn()
+    assert (await only.turn(), await only.prepare_write()) == (True, True)
     monkeypatch.undo()
-    assert await Operator(kube, "two", clock).turn()
+    assert await other.turn()
     assert not await only.turn(), "in a namespace that was made again the Lease counts"
 
 
-async def test_next_pod_of_the_same_deployment_is_not_reported_as_another_operator() -> None:
-    kube, clock = FakeKube(), Clock()
-    one, other, third = (
-        Operator(kube, f"operators/{name}", clock) for name in ("aw-5f6-abcde", "aw-7c8-fghij", "aw-two-7c8-klmno")
-    )
-    await one.turn()
-    for _ in range(8):
-        for waiting in (other, third):
-            assert not await waiting.turn()
-        clock.now += RETRY
-        await one.turn()
-    assert (other.others, other.leadership.held_by_others) == ([], 0)
-    assert (third.others, third.leadership.held_by_others) == (["operators/aw-5f6-abcde"], 1)
+class Freeze:
+    """Makes a Lease expire at its reading number ``looks`` of the clock, as if the process had been frozen there."""
 
-
-class FreezingClock(Clock):
-    """A clock that jumps a minute ahead at read number ``looks``, as if the process had been frozen."""
-
-    def __init__(self, harness: Harness, looks: int):
-        super().__init__()
+    def __init__(self, harness: Harness, lease: KeptLease, looks: int):
         self.harness = harness
         self.looks = looks
         self.seen: list[int] | None = None
+        self._now_ms = lease.now_ms
+        lease.now_ms = self.now_ms
 
-    def __call__(self) -> float:
+    def now_ms(self) -> int:
         self.looks -= 1
         if self.looks == 0:
-            self.now += 60
             self.seen = self.changes()
-        return super().__call__()
+        return self._now_ms() + (60_000 if self.looks <= 0 else 0)
 
     def changes(self) -> list[int]:
         """Return the numbers of API writes, of commands sent to nodes, and of revocations that the nodes hold."""
@@ -186,48 +271,53 @@ async def world_with_pending_changes() -> Harness:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("begin", [new_world, world_with_pending_changes])
-async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwards(begin: Any) -> None:
-    looks, passes = 0, 0
-    while True:
-        looks += 1
+@pytest.mark.parametrize("expiring", ["election", "namespace"])
+async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwards(begin: Any, expiring: str) -> None:
+    # Each write reads the election's clock twice. A namespace's Lease that expires before the reconcile is renewed.
+    for looks in range(1, 1000, 2) if expiring == "election" else range(3, 1000):
         harness = await begin()
-        clock = FreezingClock(harness, 0)
-        driver = Controller(harness.context, clock=clock)
-        driver.leadership.join(NAMESPACE)
-        driver._known_keys.add(KEY)
-        await driver.leadership.sync_lease(NAMESPACE)
-        clock.looks = looks
-        await driver._reconcile(KEY)
-        if clock.seen is None:
+        operator = create_controller(harness)
+        scope, leadership = operator.scopes[None], operator.leadership
+        await scope.relist()
+        await scope.stop_informers()
+        await leadership.election.sync()
+        await leadership.claim(NAMESPACE)
+        lease = leadership.election.lease if expiring == "election" else leadership._claims[NAMESPACE].lease
+        freeze = Freeze(harness, lease, looks)
+        operator.queue._busy[KEY] = Priority.EDIT
+        await operator.reconcile(KEY)
+        await scope.stop_informers()
+        if freeze.seen is None:
             break
-        assert clock.changes() == clock.seen
-        passes += 1
-    assert passes > 10
+        assert freeze.changes() == freeze.seen
+    assert looks > 12
 
 
 @pytest.mark.slow
 async def test_only_one_of_two_controllers_reconciles_and_the_other_takes_over() -> None:
-    harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    drivers = [
-        Controller(dataclasses.replace(harness.context, settings=settings))
-        for settings in (Settings(own_name=name, poll_seconds=0.01, relist_seconds=0.05) for name in ("one", "two"))
-    ]
-    tasks = [asyncio.create_task(driver.run()) for driver in drivers]
+    harness = await running(1)
+    async with contextlib.AsyncExitStack() as first_running:
+        first = await first_running.enter_async_context(operating(harness, own_name="aw-1-a"))
+        await reconciled(first)
+        async with operating(harness, own_name="aw-1-b") as second:
+            await asyncio.sleep(60)
+            assert (len(first.outcomes), len(second.outcomes), second.poller.polls) == (1, 0, 0)
+            await first_running.aclose()
+            await eventually(lambda: second.outcomes, seconds=5, what="the other one going on")
+    assert harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"] == "operators/aw-1-b"
 
-    def is_ready() -> bool:
-        harness.nodes.step()
-        return harness.world.get("phase") == "Ready"
 
-    try:
-        await eventually(is_ready)
-        first = next(index for index, driver in enumerate(drivers) if driver.worlds)
-        assert drivers[1 - first].worlds == 0
-        tasks[first].cancel()
-        with suppress(asyncio.CancelledError):
-            await tasks[first]
-        await eventually(lambda: drivers[1 - first].worlds == 1, what="the other one going on")
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+async def test_a_late_renewal_only_postpones_the_work_that_is_due() -> None:
+    harness = await running(1)
+    async with operating(harness, relist_seconds=3600) as operator:
+        await reconciled(operator)
+        done, election = operator.queue.done, operator.leadership.election
+
+        async def overloaded(*_: Any) -> Any:
+            raise KubernetesError("too many requests", status=429)
+
+        harness.kube.patch = overloaded
+        await eventually(lambda: election.term is None, pause=1)
+        del harness.kube.patch
+        await asyncio.sleep(30)
+        assert (operator.queue.done, len(operator.outcomes)) == (done, 1)

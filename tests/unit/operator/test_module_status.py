@@ -198,7 +198,7 @@ async def test_a_fault_that_can_heal_stalls_only_after_its_grace_period(
         await cluster.once()
     assert cluster.state() == f"Reconciling {reason}"
     options: dict[str, Any] = {"world_name": "aurora", "access": cluster.harness.outcome.ledger}
-    assert (await reconcile.reconcile_modules(cluster.harness.context, "default", **options)).requeue_seconds
+    assert await reconcile.reconcile_modules(cluster.harness.context, "default", **options)
     cluster.harness.now_ms += grace_ms + 1000
     await cluster.once()
     assert cluster.state() == f"Stalled {reason}"

@@ -6,7 +6,6 @@ The governance steps are tested against a real node in tests/unit/control/test_m
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import json
 import random
 from pathlib import Path
@@ -20,7 +19,6 @@ from agentworld_control.modules.build import BuildFailed, BuiltModule, encode_bu
 from agentworld_control.modules.plan import Deployment
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError, NotLeading
 from agentworld_operator.fence import check_fence
 from agentworld_operator.modules import build, reconcile
@@ -30,7 +28,7 @@ from tests.counter import CODE, MANIFEST
 from tests.unit.operator import test_objects
 from tests.unit.operator.fake_kube import Killed, Object
 from tests.unit.operator.harness import running
-from tests.unit.operator.test_tenants import started
+from tests.unit.operator.operating import KEY, operating
 from tests.waiting import eventually
 
 RECORD = "Secret aurora.module.town"
@@ -430,41 +428,53 @@ async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster:
     await cluster.settle()
     cluster.fail_lists(status)
     cluster.kube.remove("Pod", "aurora-0")
-    operator = Controller(cluster.harness.context)
-    async with started(operator):
-        await eventually(lambda: operator._modules.queue.done + operator._modules.queue.failed > 0)
+    async with operating(cluster.harness) as operator:
+        await eventually(lambda: operator.modules.queue.done + operator.modules.queue.failed > 0)
     assert "aurora-0" in cluster.kube.names("Pod")
     assert (operator.readiness_error(), cluster.active, cluster.objects()) == (None, {"town": "one"}, [RECORD])
-    assert ("WorldModule" in operator.scopes[None].kinds) == (status == 500)
+    assert bool(operator.scopes[None].rejection_of("WorldModule")) == (status != 500)
 
 
-async def test_the_controller_notices_an_edit_of_the_source_without_an_event(cluster: Cluster) -> None:
+async def test_the_controller_notices_an_edit_of_the_source_and_reads_nothing_until_then(cluster: Cluster) -> None:
     await cluster.settle()
-    operator = Controller(cluster.harness.context)
-    async with started(operator):
-        await eventually(lambda: operator._modules.queue.done > 0)
-        world_reconciles = operator.queue.done
+    async with operating(cluster.harness) as operator:
+        await asyncio.sleep(5)
+        assert operator.modules.queue.done > 0
+        cluster.kube.reads.clear()
+        await asyncio.sleep(60)
+        assert not cluster.kube.reads
         cluster.write_source("two")
-        await eventually(lambda: bool(cluster.objects("Pod")))
+        await eventually(lambda: bool(cluster.objects("Pod")), seconds=2)
         cluster.run_pods()
         await eventually(lambda: cluster.active == {"town": "two"})
-        assert operator.queue.done == world_reconciles
+
+
+async def test_a_module_is_not_deactivated_because_the_cache_lacks_its_resource(cluster: Cluster) -> None:
+    await cluster.settle()
+    async with operating(cluster.harness) as operator:
+        await asyncio.sleep(5)
+        cluster.kube.lagging = True
+        manifest = cluster.kube.read("WorldModule", "town")
+        cluster.kube.remove("WorldModule", "town")
+        cluster.kube.put({**manifest, "metadata": {"name": "town", "namespace": "default"}})
+        operator.on_event("WorldModule", "DELETED", manifest)
+        operator.modules.queue.add(KEY)
+        await asyncio.sleep(5)
+    assert (cluster.active, cluster.objects()) == ({"town": "one"}, [RECORD])
+    assert not cluster.harness.events("Inactive")
 
 
 async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(cluster: Cluster) -> None:
     await cluster.once()
     cluster.obstacles["town"] = release = asyncio.Event()
-    context = cluster.harness.context
-    operator = Controller(dataclasses.replace(context, settings=dataclasses.replace(context.settings, workers=1)))
-    async with started(operator):
+    async with operating(cluster.harness, workers=1) as operator:
         await eventually(lambda: bool(cluster.calls))
         cluster.kube.remove("Service", "aurora-peers")
-        await operator.relist()
         await eventually(lambda: "aurora-peers" in cluster.kube.names("Service"))
-        assert operator._modules.queue.done == 0
-        await operator.leadership.release()
+        assert operator.modules.queue.done == 0
+        await operator.leadership.election.release()
         release.set()
-        await eventually(lambda: operator._modules.queue.done > 0)
+        await eventually(lambda: operator.modules.queue.done > 0)
         assert cluster.active == {}
 
 
@@ -477,8 +487,7 @@ async def test_a_missing_reference_stalls_after_a_grace_period(
     cluster.kube.remove(kind, name)
     await cluster.settle()
     assert cluster.state() == f"Reconciling {reason}"
-    outcome = await reconcile.reconcile_modules(cluster.harness.context, "default", world_name="aurora", access=None)
-    assert outcome.requeue_seconds is not None
+    assert await reconcile.reconcile_modules(cluster.harness.context, "default", world_name="aurora", access=None)
     cluster.harness.now_ms += 31_000
     await cluster.settle()
     assert cluster.state() == f"Stalled {reason}"

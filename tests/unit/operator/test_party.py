@@ -17,7 +17,6 @@ from agentworld_core.membership.parties import address_of, removal_changes, with
 from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
-from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.operator import buckets, fake_nodes
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import (
@@ -228,7 +227,7 @@ async def test_status_reports_all_parties_and_the_local_validators(text_snapshot
     assert "sequencer" not in harness.world
     harness.nodes.commit(7)
     harness.nodes.away = ["bob-0"]
-    assert await needs_reconcile(harness.context, harness.outcome, blocks=False)
+    assert await harness.needs_reconcile()
     await harness.settle()
     rows = {row["name"]: row for row in harness.world["parties"]}
     assert rows["bob"] == {"name": "bob", "members": ["bob-0"], "weight": 1, "present": 0, "height": 7}
@@ -252,7 +251,7 @@ async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
     for _ in range(3):
         await harness.once()
     assert (harness.kube.writes, harness.outcome.requeue_seconds) == ([], None)
-    assert not await needs_reconcile(harness.context, harness.outcome)
+    assert not await harness.needs_reconcile()
     for _ in range(8):
         harness.nodes.commit()
         await harness.once()
@@ -280,7 +279,7 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
     moved = with_party_labels(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
     harness.nodes.propose(DirectoryChanges(members=[moved, *members[1:]]), "ada", "bob")
-    assert await needs_reconcile(harness.context, harness.outcome, blocks=False)
+    assert await harness.needs_reconcile()
     await harness.settle()
     assert ("moved.example:4400" in addresses(harness), "ada.example:4100" in addresses(harness)) == (True, False)
     assert (4400 in open_ports(harness, "aurora-validators", "egress"), harness.nodes.restarts) == (True, restarts)

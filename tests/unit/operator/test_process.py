@@ -1,7 +1,6 @@
 """Tests of the operator process: settings, controller loop, probes, metrics, watches and command line."""
 
 import asyncio
-import dataclasses
 from collections import Counter
 from typing import Any
 
@@ -10,17 +9,20 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_control.operator_lease import LEASE
 from agentworld_core.errors import InvalidField
 from agentworld_operator import app
-from agentworld_operator.controller import Controller, WorldKey, _LastReconcile
+from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.monitoring import build_app
 from agentworld_operator.plan.pods import Image
-from agentworld_operator.reconcile.world import Outcome
+from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.settings import Settings, settings_from
 from agentworld_operator.watches import watch_registry, watch_settings
 from tests.scraping import scraped
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.operating import KEY, create_controller, operating, reconciled, time_passing
+from tests.waiting import eventually
 
 
 def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
@@ -57,6 +59,7 @@ def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
         ("NODE_USER_ID", "0"),
         ("API_SERVER_PORTS", "https"),
         ("NODE_READERS", "{}"),
+        ("LEASE_NAME", "Not A Name"),
     ],
 )
 def test_invalid_environment_variable_is_named_in_the_error(name: str, value: str) -> None:
@@ -65,131 +68,74 @@ def test_invalid_environment_variable_is_named_in_the_error(name: str, value: st
     assert caught.value.field == name
 
 
-def controller(harness: Harness, **options: Any) -> Controller:
-    return Controller(dataclasses.replace(harness.context, settings=Settings(**options)))
-
-
 async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_polls() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
-    driver = controller(harness, poll_seconds=0.01, relist_seconds=3600)
-    driver.on_event("World", "ADDED", harness.kube.read("World", "aurora"))
-    task = asyncio.create_task(driver.run())
-    try:
-        async with asyncio.timeout(120):
-            while harness.world.get("phase") != "Ready":
-                harness.nodes.step()
-                for kind in ("Pod", "Lease"):
-                    for name in harness.kube.names(kind):
-                        driver.on_event(kind, "MODIFIED", harness.kube.read(kind, name))
-                await asyncio.sleep(0.01)
-    finally:
-        task.cancel()
-    assert driver.worlds == 1
-    assert driver.liveness_error() is None
-
-
-@pytest.mark.slow
-async def test_busy_world_throttles_status_writes_but_a_health_change_is_queued_immediately() -> None:
-    harness = await running(4)
-    harness.nodes.commit()
-    driver = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
-    key = WorldKey("default", "aurora")
-    await driver._reconcile(key)
-    await driver.leadership.sync_lease("default")
-    await driver._reconcile(key)
-
-    async def minute() -> int:
-        """Commit one block per second for a minute, and return the number of reconciles."""
-        passes = 0
-        for second in range(60):
-            harness.now_ms += 1000
-            harness.nodes.commit()
-            if second % 4 == 0:
-                await driver.leadership.sync_lease("default")
-            if second % 3 == 0:
-                await driver.poll()
-            if driver.queue.depth():
-                await driver.queue._next()
-                await driver._reconcile(key)
-                passes += 1
-        return passes
-
-    before = len(harness.kube.writes)
-    assert await minute() + await minute() == 10
-    written = Counter(write for write in harness.kube.writes[before:] if "Lease" not in write)
-    assert written.total() <= 12
-    assert written.keys() == {"status World aurora", *(f"status Validator aurora-{n}" for n in range(4))}
-    harness.nodes.slow_sync.append("aurora-1")
-    harness.nodes.step()
-    await driver.poll()
-    assert driver.queue.depth() == 1
-    harness.now_ms += 60_000
-    await driver.poll()
-    assert driver.worlds == 0, "who does not lead any more asks no nodes"
+    async with operating(harness, relist_seconds=3600) as operator, time_passing(harness):
+        await eventually(lambda: harness.world.get("phase") == "Ready", pause=1)
+        assert ([*operator.outcomes], operator.liveness_error()) == (["default/aurora"], None)
 
 
 async def test_world_deleted_during_a_poll_is_skipped() -> None:
     harness = await running(1)
-    driver, key = Controller(harness.context), WorldKey("default", "aurora")
-    await driver._reconcile(key)
-    await driver.leadership.sync_lease("default")
-    await driver._reconcile(key)
-    polling = asyncio.create_task(driver.poll())
-    asyncio.get_running_loop().call_soon(driver._forget, key)  # Runs before the first request.
-    await polling
-    assert driver.worlds == 0
+    async with operating(harness) as operator:
+        await reconciled(operator)
+        harness.nodes.commit()
+        harness.kube.remove("World", "aurora")
+        await operator.poller.poll(KEY)
+        await reconciled(operator, 0)
+        await operator.poller.poll(KEY)
+        assert (operator.queue.failed, operator.poller.polls) == (0, 1)
 
 
 async def test_controller_keeps_no_state_of_a_deleted_world() -> None:
-    harness = await running(1)
-    driver, key = Controller(harness.context), WorldKey("default", "aurora")
-    await driver._reconcile(key)
-    await driver.leadership.sync_lease("default")
-    await driver._reconcile(key)
-    assert driver._contexts[key].membership
-    harness.kube.remove("World", "aurora")
-    await driver._reconcile(key)
-    assert (driver.worlds, driver._contexts, driver.has_worlds("default")) == (0, {}, False)
-    assert harness.context.membership == {}
+    harness = await running(1, trust={"caBundle": {"configMapKeyRef": {"name": "ca"}}})
+    async with operating(harness) as operator:
+        await reconciled(operator)
+        assert operator.caches.references._entries
+        harness.kube.remove("World", "aurora")
+        await asyncio.sleep(5)
+        assert (operator._managed, operator._known, operator.leadership._claims) == ({}, {}, {})
+        assert not operator.caches.references._entries
+        assert harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"] == ""
 
 
 async def test_relist_queues_worlds_that_no_watch_event_announced() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     harness.apply("Validator", "lost", world="elsewhere")
-    driver = controller(harness)
-    assert driver.readiness_error() is not None
-    await driver.relist()
-    assert driver.readiness_error() is None
-    assert driver.queue.depth() == 2
+    operator = create_controller(harness)
+    assert operator.readiness_error() is not None
+    await operator.scopes[None].relist()
+    await operator.scopes[None].stop_informers()
+    assert (operator.readiness_error(), operator.queue.depth()) == (None, 2)
 
 
 async def test_events_of_unwatched_namespaces_are_ignored() -> None:
     harness = Harness()
     harness.apply("World", "aurora")
-    driver = controller(harness, namespaces=("mine",))
-    driver.on_event("World", "ADDED", harness.kube.read("World", "aurora"))
-    assert driver.queue.depth() == 0
+    operator = create_controller(harness, namespaces=("mine",))
+    operator.on_event("World", "ADDED", harness.kube.read("World", "aurora"))
+    assert operator.queue.depth() == 0
 
 
 async def test_probes_and_metrics_reflect_the_controller_state(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
-    driver = controller(Harness())
+    driver = create_controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
-    driver.watch_events = 12345678
+    driver.scopes[None].watch_events = 12345678
     driver._context.event_counts["KeyRotated"] = 3
     outcome = Outcome(degraded_reason="RevocationStalled", unconfirmed=2, outdated=3)
-    driver._last_reconciles[WorldKey("agents", "aurora")] = _LastReconcile(outcome, 0)
+    monkeypatch.setattr(Controller, "outcomes", {"agents/aurora": outcome})
     async with TestClient(TestServer(build_app(driver, requests))) as http:
         assert (await http.get("/livez")).status == 200
         answer = await http.get("/readyz")
         assert answer.status == 503
         assert await answer.text() == text_snapshot
-        await driver.relist()
+        await driver.scopes[None].relist()
         assert (await http.get("/readyz")).status == 200
-        driver.scopes[None].watches.deaf = ("World",)
+        driver.scopes[None].missed.deaf = ("World",)
         text = await (await http.get("/metrics")).text()
         monkeypatch.setattr(driver.queue, "stalled", lambda: 181)
         answer = await http.get("/livez")
@@ -234,8 +180,8 @@ async def test_probes_and_metrics_reflect_the_controller_state(
 
 
 def test_kopf_is_used_only_for_watching() -> None:
-    registry = watch_registry(controller(Harness()).on_event)
-    assert len(list(registry._watching.get_all_handlers())) == 12
+    registry = watch_registry(create_controller(Harness()).on_event)
+    assert len(list(registry._watching.get_all_handlers())) == 5
     assert not list(registry._changing.get_all_handlers())
     assert not list(registry._spawning.get_all_handlers())
     settings = watch_settings()

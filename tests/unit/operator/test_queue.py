@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from agentworld_core.errors import Busy
-from agentworld_operator.queue import Reconcile, WorkQueue
+from agentworld_operator.queue import Priority, Reconcile, WorkQueue
 from tests.waiting import eventually
 
 
@@ -198,3 +198,21 @@ async def test_a_free_worker_goes_to_the_group_with_the_fewest_keys_in_progress(
     with working(queue, reconcile):
         await until(lambda: len(started) == 4)
     assert started == ["a1", "b1", "c1", "a2"]
+
+
+async def test_urgent_key_goes_first_but_a_long_wait_makes_up_for_any_priority() -> None:
+    seen: list[str] = []
+
+    async def reconcile(key: str) -> None:
+        seen.append(key)
+
+    clock = Clock()
+    queue: WorkQueue[str] = WorkQueue(clock=clock)
+    queue.add("starving", priority=Priority.RESYNC)
+    clock.now += Priority.REVOCATION + 1
+    for priority in Priority:
+        queue.add(priority.name, priority=priority)
+    queue.add("EDIT", priority=Priority.RESYNC)
+    with working(queue, reconcile, workers=1):
+        await until(lambda: queue.done == 6)
+    assert seen == ["starving", "REVOCATION", "EDIT", "CHANGE", "TIMER", "RESYNC"]

@@ -11,7 +11,6 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_operator.reconcile import bucket
-from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.operator.buckets import BACKUP, IDENTITY, NEW, OLD, SECRETS, Buckets, apply, lost_world, put_secret
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_adoption import data, delete
@@ -131,9 +130,9 @@ async def test_decryption_key_is_needed_only_for_a_restore_which_its_arrival_tri
     assert condition(first, "Initialized")[0] == "True"
     await fill_with_former_world(buckets)
     outcome = await second.once()
-    assert not await needs_reconcile(second.context, outcome)
+    assert not await second.needs_reconcile(outcome)
     put_secret(second, "backup-key", SECRETS["backup-key"])
-    assert await needs_reconcile(second.context, outcome)
+    assert await second.needs_reconcile(outcome)
 
 
 @pytest.mark.parametrize("existing", [{"genesisHash": "ab" * 32}, {"height": 3}])

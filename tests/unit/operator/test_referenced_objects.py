@@ -1,4 +1,4 @@
-"""Tests that a change of a user's ConfigMap or Secret, which causes no watch event, takes effect or is reported."""
+"""Tests that a change of a user's ConfigMap or Secret takes effect or is reported."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.messages import pieces_of
 from agentworld_core.planning.artifacts import ArtifactSource, find_changed_artifacts
-from agentworld_operator.reconcile.world import REREAD_MS
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness
 from tests.unit.operator.test_genesis_modules import CODE, TEXT, config_map, put, world_with_module
@@ -30,7 +29,8 @@ async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_dele
     put(harness, config_map())
     await harness.settle()
     put(harness, config_map(text=TEXT.replace("\n", "\r\n")))
-    assert (await harness.once()).requeue_seconds == REREAD_MS / 1000
+    assert await harness.needs_reconcile()
+    await harness.once()
     assert harness.condition(*EFFECTIVE)[0] == "True", "only the formatting has changed"
     put(harness, config_map(**change))
     await harness.once()
@@ -48,13 +48,15 @@ def test_a_changed_initial_state_is_found(content: bytes, expected: tuple[str, .
     assert find_changed_artifacts(spec, pieces_of(b"old"), config_maps=config_maps) == expected
 
 
-async def test_the_secret_of_a_signing_key_is_read_periodically() -> None:
+async def test_the_secret_of_a_signing_key_is_followed() -> None:
     harness = Harness()
     harness.kube.put(secret("mine", private_pem=generate().pem()))
     harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", secretRef={"name": "mine"})
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
-    assert harness.outcome.requeue_seconds == REREAD_MS / 1000
+    assert not await harness.needs_reconcile()
+    harness.kube.remove("Secret", "mine")
+    assert await harness.needs_reconcile()
 
 
 @pytest.mark.slow
@@ -64,8 +66,8 @@ async def test_a_new_network_identity_in_the_same_secret_takes_effect() -> None:
     harness.apply("Validator", "extra", world="aurora", identity={"secretRef": {"name": "mine"}})
     harness.apply("World", "aurora", validators={"replicas": 3})
     await harness.settle()
-    assert harness.outcome.requeue_seconds == REREAD_MS / 1000
     harness.kube.merge("Secret", "mine", {"data": {"identity.pem": base64.b64encode(replacement.pem()).decode()}})
+    assert await harness.needs_reconcile()
     await harness.settle()
     peer_id = peer_id_of(replacement.public_key)
     assert harness.nodes.nodes["extra"].peer_id == peer_id

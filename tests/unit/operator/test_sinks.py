@@ -10,7 +10,6 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_objects
-from agentworld_operator.reconcile.world import needs_reconcile
 from agentworld_operator.resources.objects import data_of
 from tests.unit.core.manifests.samples import world
 from tests.unit.operator.fake_nodes import secret
@@ -78,11 +77,9 @@ async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapsho
     assert "Secret pager" in text
     assert text == text_snapshot
     assert len(harness.events("SinkSecretMissing")) == 1
-    assert not await needs_reconcile(harness.context, harness.outcome)
+    assert not await harness.needs_reconcile()
     harness.kube.put(secret("pager", other=b"x"))
-    assert await needs_reconcile(harness.context, harness.outcome), (
-        "a person's Secret is not watched, so it is asked for"
-    )
+    assert await harness.needs_reconcile()
     await harness.settle()
     says = harness.message("World", "aurora", "AlertsDelivered")
     assert "Secret pager" in says

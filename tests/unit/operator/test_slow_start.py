@@ -4,7 +4,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.startup import Startup
-from agentworld_operator.reconcile.world import needs_reconcile, reconcile_world
+from agentworld_operator.reconcile.world import reconcile_world
 from tests.unit.operator.harness import Harness, running
 
 
@@ -38,9 +38,9 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(
 
     outcome = await reconcile_world(harness.context, "default", "aurora")
     startups["aurora-1"] = Startup("rebuilding, 49%")
-    assert not await needs_reconcile(harness.context, outcome, blocks=False)
+    assert not await harness.needs_reconcile(outcome)
     startups["aurora-1"] = Startup("rebuilding, 50%")
-    assert await needs_reconcile(harness.context, outcome, blocks=False)
+    assert await harness.needs_reconcile(outcome)
 
     startups.clear()
     harness.nodes.unreachable = ["aurora-1"]

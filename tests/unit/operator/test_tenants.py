@@ -3,32 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import kopf
 import pytest
 
-from agentworld_operator import controller
-from agentworld_operator.controller import Controller, WorldKey
+from agentworld_control.operator_lease import LEASE
+from agentworld_operator import controller, poller
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.leadership import LEASE
-from agentworld_operator.reconcile.world import Outcome
+from agentworld_operator.plan.pod_state import PodState
+from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.resources.objects import MANAGER, WORLD_UID
-from agentworld_operator.settings import Settings
 from agentworld_operator.watches import watch_settings
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.operating import create_controller, operating, time_passing
+from tests.unit.operator.operating import reconciled as until_reconciled
 from tests.waiting import eventually
-
-KEY = WorldKey("default", "aurora")
-
-
-def create_controller(harness: Harness, **settings: Any) -> Controller:
-    context = dataclasses.replace(harness.context, settings=Settings(**settings))
-    return Controller(context)
 
 
 def create_world(harness: Harness, namespace: str, name: str) -> None:
@@ -49,24 +40,16 @@ def fail_requests(harness: Harness, errors: dict[str, Exception]) -> None:
     harness.kube.find, harness.kube.get = guard(harness.kube.find), guard(harness.kube.get)
 
 
-@asynccontextmanager
-async def started(operator: Controller) -> AsyncIterator[asyncio.Task[None]]:
-    task = asyncio.create_task(operator.run())
-    try:
-        yield task
-    finally:
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task
+def fail_lists(harness: Harness, failing_kind: str, error: Exception) -> None:
+    """Make the lists of one kind raise an error. ``del harness.kube.find`` ends that."""
+    find = harness.kube.find
 
+    async def find_others(kind: str, *arguments: Any, **options: Any) -> Any:
+        if kind == failing_kind:
+            raise error
+        return await find(kind, *arguments, **options)
 
-async def leading_controller(harness: Harness) -> Controller:
-    """Return a controller on the harness's clock that holds the Lease and has reconciled the World once."""
-    operator = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
-    await operator._reconcile(KEY)
-    await operator.leadership.sync_lease("default")
-    await operator._reconcile(KEY)
-    return operator
+    harness.kube.find = find_others
 
 
 @pytest.fixture
@@ -94,8 +77,7 @@ async def test_an_unreadable_namespace_is_skipped_until_it_returns(
     create_world(harness, "alpha", "pond")
     create_world(harness, "default", "aurora")
     fail_requests(harness, errors)
-    operator = create_controller(harness, namespaces=namespaces, relist_seconds=0.01)
-    async with started(operator):
+    async with operating(harness, namespaces=namespaces, delivers=lambda: False) as operator:
         await eventually(
             lambda: "aurora" in reconciled and operator.readiness_error() is None, what="the other namespace"
         )
@@ -109,43 +91,45 @@ async def test_an_unreadable_namespace_is_skipped_until_it_returns(
 async def test_a_namespace_that_is_deleted_later_leaves_nothing_behind() -> None:
     harness, errors = await running(1), {}
     fail_requests(harness, errors)
-    operator = await leading_controller(harness)
-    await operator.relist()
-    errors["default"] = errors[None] = KubernetesError("forbidden", status=403)
-    await operator.relist()
-    assert await operator.leadership.sync_lease("default") is None, "the Lease is not requested again"
-    assert (operator.worlds, operator.leadership.held, operator.liveness_error()) == (0, 0, None)
+    async with operating(harness, namespaces=("default",)) as operator:
+        await until_reconciled(operator)
+        watches = len(harness.kube.watches)
+        errors["default"] = KubernetesError("forbidden", status=403)
+        await operator.scopes["default"].relist()
+        await asyncio.sleep(1)
+        assert (operator.outcomes, operator.leadership.held, operator.liveness_error()) == ({}, 0, None)
+        assert (watches > 20, len(harness.kube.watches)) == (True, 5), "only the watches of kopf remain"
+        assert operator.caches.objects.get("Secret", "default", "aurora-0-g1") is None
 
 
 async def test_the_operator_is_not_ready_while_it_can_list_no_namespace() -> None:
     harness = Harness()
     fail_requests(harness, {"alpha": KubernetesError("worlds is forbidden", status=403)})
     operator = create_controller(harness, namespaces=("alpha",))
-    await operator.relist("alpha")
+    await operator.scopes["alpha"].relist()
     assert "worlds is forbidden" in str(operator.readiness_error())
 
 
-async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_liveness_probe() -> None:
+@pytest.mark.parametrize("is_deaf", [True, False])
+async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_liveness_probe(
+    is_deaf: bool, reconciled: list[str]
+) -> None:
     harness = Harness()
     create_world(harness, "alpha", "pond")
-    operator = create_controller(harness, namespaces=("alpha", "default"), relist_seconds=0)
-    for _ in range(2):
-        await operator.relist("alpha")
-        await operator.relist("default")
-    assert {name: scope.restart_watches.is_set() for name, scope in operator.scopes.items()} == {
-        "alpha": True,
-        "default": False,
-    }
-    assert (operator.deaf_kinds, operator.liveness_error()) == ({"World"}, None)
+    async with operating(harness, namespaces=("alpha", "default"), delivers=lambda: not is_deaf) as operator:
+        await asyncio.sleep(200)
+        assert (operator.caches.restart_watches.is_set(), "pond" in reconciled) == (is_deaf, True)
+        assert (operator.deaf_kinds, operator.liveness_error()) == ({"World"} if is_deaf else set(), None)
 
 
+@pytest.mark.usefixtures("reconciled")
 async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
     harness = Harness()
     create_world(harness, "default", "aurora")
-    operator = Controller(harness.context, clock=lambda: 0.0)
-    for _ in range(3):
-        await operator.relist()
-    assert not operator.deaf_kinds
+    fail_lists(harness, "MembershipKey", KubernetesError("overloaded", status=500))
+    async with operating(harness, delivers=lambda: False) as operator:
+        await asyncio.sleep(30)
+        assert (harness.kube.reads["Validator"] > 3, operator.deaf_kinds) == (True, set())
 
 
 def test_a_malformed_annotation_does_not_hide_an_object_from_the_watch() -> None:
@@ -158,72 +142,61 @@ async def test_hanging_worlds_do_not_occupy_all_workers(reconciled: list[str]) -
     for number in range(8):
         create_world(harness, "alpha", f"hangs-{number}")
     create_world(harness, "alpha", "neighbour")
-    operator = create_controller(harness, detach_seconds=0.01)
-    async with started(operator):
+    async with operating(harness):
         await eventually(lambda: "neighbour" in reconciled, what="the World behind the hanging ones")
 
 
 async def test_a_hanging_reconcile_is_cancelled(reconciled: list[str]) -> None:
     harness = Harness()
     create_world(harness, "alpha", "hangs")
-    operator = create_controller(harness, reconcile_timeout_seconds=0.01)
-    async with started(operator):
+    async with operating(harness, reconcile_timeout_seconds=0.01) as operator:
         await eventually(lambda: operator.queue.failed > 0, what="the timeout")
     assert "hangs" in reconciled
 
 
 @pytest.mark.parametrize("failure", ["raises", "hangs"])
 async def test_polling_one_world_does_not_stop_the_polling_of_others(
-    failure: str, reconciled: list[str], monkeypatch: pytest.MonkeyPatch
+    failure: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness, polled = Harness(), []
     create_world(harness, "alpha", "pond")
     create_world(harness, "default", "aurora")
-    operator = create_controller(harness, poll_seconds=0.001)
 
-    async def has_news(context: Any, _outcome: Outcome, **_: Any) -> bool:
-        if context is operator._contexts.get(KEY):
-            polled.append("pond" in reconciled)
-            return False
+    async def reconcile_world(_context: Any, _namespace: str, name: str) -> Outcome:
+        return Outcome(pods=(PodState(name=name),))
+
+    async def poll_world(_context: Any, outcome: Outcome) -> Any:
+        polled.append(outcome.pods[0].name)
+        if outcome.pods[0].name == "aurora":
+            return None
         if failure == "hangs":
             await asyncio.Event().wait()
         raise TypeError("a node sent a malformed status")
 
-    monkeypatch.setattr(controller, "needs_reconcile", has_news)
-    async with started(operator) as task:
-        await eventually(lambda: polled.count(True) > 5 or task.done(), what="more polls")
-        assert not task.done()
+    monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
+    monkeypatch.setattr(poller, "poll_world", poll_world)
+    async with operating(harness):
+        await eventually(lambda: "pond" in polled and polled.count("aurora") > 5, what="more polls", pause=1)
 
 
+@pytest.mark.slow
 async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     harness = await running(1)
-    operator, find = await leading_controller(harness), harness.kube.find
     resources = [("World", "aurora"), ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")]
-
-    async def find_without_secrets(kind: str, *arguments: Any, **options: Any) -> Any:
-        if kind == "Secret":
-            raise KubernetesError("secrets is forbidden", status=403)
-        return await find(kind, *arguments, **options)
-
-    async def fail_for(seconds: int) -> None:
-        for _ in range(seconds // 4):
-            harness.now_ms += 4000
-            await operator.leadership.sync_lease("default")
-            with pytest.raises(KubernetesError, match="secrets is forbidden"):
-                await operator._reconcile(KEY)
-
-    harness.kube.find = find_without_secrets
-    await fail_for(56)
-    assert harness.condition("World", "aurora", "Ready")[0] == "True"
-    await fail_for(16)
-    assert {harness.condition(*resource, "Ready") for resource in resources} == {("Unknown", "ReconcileFailed")}
-    assert "secrets is forbidden" in harness.message("World", "aurora", "Degraded")
-    assert (harness.world["phase"], operator.degraded_reasons) == ("Degraded", {"default/aurora": "ReconcileFailed"})
-    assert len(harness.events("ReconcileFailed")) == 1
-    harness.kube.find = find
-    await operator._reconcile(KEY)
-    assert {harness.condition(*resource, "Ready")[0] for resource in resources} == {"True"}
-    assert operator.degraded_reasons == {}
+    fail_lists(harness, "Secret", KubernetesError("secrets is forbidden", status=403))
+    async with operating(harness) as operator, time_passing(harness):
+        await asyncio.sleep(56)
+        assert harness.condition("World", "aurora", "Ready")[0] == "True"
+        await asyncio.sleep(16)
+        assert {harness.condition(*resource, "Ready") for resource in resources} == {("Unknown", "ReconcileFailed")}
+        assert "secrets is forbidden" in harness.message("World", "aurora", "Degraded")
+        assert harness.world["phase"] == "Degraded"
+        assert operator.degraded_reasons == {"default/aurora": "ReconcileFailed"}
+        assert len(harness.events("ReconcileFailed")) == 1
+        del harness.kube.find
+        await asyncio.sleep(61)
+        assert {harness.condition(*resource, "Ready")[0] for resource in resources} == {"True"}
+        assert operator.degraded_reasons == {}
 
 
 async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds() -> None:
@@ -247,7 +220,7 @@ async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds()
 @pytest.mark.parametrize("refused", ["Validator", "MembershipKey", "annotation"])
 async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused: str) -> None:
     harness = await running(1)
-    operator, patch_status, patch = await leading_controller(harness), harness.kube.patch_status, harness.kube.patch
+    patch_status, patch = harness.kube.patch_status, harness.kube.patch
     written = []
 
     async def refuse_status(kind: str, *arguments: Any) -> Any:
@@ -261,52 +234,39 @@ async def test_a_failure_after_the_status_write_does_not_make_the_status_alterna
             raise KubernetesError("denied by a webhook", status=403)
         return await patch(kind, *arguments, **options)
 
-    async def fail(times: int) -> None:
-        for _ in range(times):
-            harness.now_ms += 4000
-            await operator.leadership.sync_lease("default")
-            with pytest.raises(KubernetesError, match="denied by a webhook"):
-                await operator._reconcile(KEY)
-
     harness.nodes.unreachable = ["aurora-0"]  # This changes all statuses and the annotation.
     harness.kube.patch_status, harness.kube.patch = refuse_status, refuse_annotation
-    await fail(17)
-    written.clear()
-    await fail(2)
-    assert (written, len(harness.events("ReconcileFailed"))) == ([], 1)
-    assert harness.condition("World", "aurora", "Degraded") == ("True", "ReconcileFailed")
-    harness.nodes.unreachable = []
-    harness.kube.patch_status, harness.kube.patch = patch_status, patch
-    await operator._reconcile(KEY)
-    assert harness.condition("World", "aurora", "Ready")[0] == "True"
+    async with operating(harness) as operator, time_passing(harness):
+        await asyncio.sleep(130)
+        written.clear()
+        failures = operator.queue.failed
+        await eventually(lambda: operator.queue.failed >= failures + 2, seconds=130, pause=1)
+        assert (written, len(harness.events("ReconcileFailed"))) == ([], 1)
+        assert harness.condition("World", "aurora", "Degraded") == ("True", "ReconcileFailed")
+        harness.nodes.unreachable = []
+        harness.kube.patch_status, harness.kube.patch = patch_status, patch
+        await eventually(lambda: harness.condition("World", "aurora", "Ready")[0] == "True", seconds=61, pause=1)
 
 
-async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit() -> None:
+async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit(caplog: pytest.LogCaptureFixture) -> None:
     harness = await running(1)
-    operator = await leading_controller(harness)
-    fail_requests(harness, {"default": TimeoutError("of one request")})
-    with pytest.raises(TimeoutError, match="of one request"):
-        await operator._reconcile(KEY)
+    fail_lists(harness, "Secret", TimeoutError("of one request"))
+    async with operating(harness) as operator:
+        await eventually(lambda: operator.queue.failed)
+    assert "failed to reconcile because of an unexpected error" in caplog.text
+    assert "did not finish" not in caplog.text
 
 
 async def test_a_namespace_whose_lease_cannot_be_taken_is_reported() -> None:
     harness = await running(1)
     harness.kube.forbidden, harness.kube.why_forbidden = [f"create Lease {LEASE}"], ": exceeded quota: tight"
-    operator = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
-    await operator._reconcile(KEY)
-
-    async def fail_for(seconds: int) -> None:
-        for _ in range(seconds // 4):
-            harness.now_ms += 4000
-            with pytest.raises(KubernetesError, match="exceeded quota"):
-                await operator.leadership.sync_lease("default")
-
-    await fail_for(56)
-    assert (operator.unavailable_namespaces, harness.events("ReconcileFailed")) == ([], [])
-    await fail_for(24)
-    assert operator.unavailable_namespaces == ["default"]
-    (event,) = harness.events("ReconcileFailed")
-    assert "exceeded quota" in event
-    harness.kube.forbidden = []
-    await operator.leadership.sync_lease("default")
-    assert operator.unavailable_namespaces == []
+    async with operating(harness) as operator:
+        await asyncio.sleep(56)
+        assert (operator.unavailable_namespaces, harness.events("ReconcileFailed")) == ([], [])
+        await asyncio.sleep(24)
+        assert operator.unavailable_namespaces == ["default"]
+        (event,) = harness.events("ReconcileFailed")
+        assert "exceeded quota" in event
+        harness.kube.forbidden = []
+        await until_reconciled(operator)
+        assert operator.unavailable_namespaces == []

@@ -1,4 +1,4 @@
-"""Tests that rollouts and restores complete despite stale lists and lost watch events."""
+"""Tests that rollouts and restores complete despite stale lists, and watches that lag and lose events."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from agentworld_operator.controller import Controller
 from tests.effort import few_of
-from tests.unit.operator.fake_kube import Object
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.operating import operating, time_passing
 from tests.unit.operator.test_restore_handoff import BACKUP, STORE, restored
 from tests.unit.operator.test_rollout import images
 
@@ -54,28 +53,18 @@ async def test_restore_completes_despite_stale_lists(seed: int) -> None:
 
 
 @BEGIN
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of(range(4)))
-async def test_rollout_and_restore_complete_despite_lost_watch_events(
+async def test_rollout_and_restore_complete_despite_watches_that_lag_and_lose_events(
     begin: Callable[[], Awaitable[Harness]], seed: int
 ) -> None:
-    harness, rng = await begin(), random.Random(seed)
-    driver, lost = Controller(harness.context), 0
-
-    def tell(event: str, obj: Object) -> None:
-        nonlocal lost
-        if rng.random() < 0.5:
-            driver.on_event(obj["kind"], event, obj)
-        else:
-            lost += 1
-
-    harness.kube.on_change = tell
-    task = asyncio.create_task(driver.run())
-    try:
-        async with asyncio.timeout(1200):
-            while not is_done(harness):
-                await asyncio.sleep(1)
-                harness.now_ms += 1000
-                harness.nodes.step()
-    finally:
-        task.cancel()
-    assert lost > 10
+    harness, rng, lags = await begin(), random.Random(seed), 0
+    epochs = len(harness.nodes.chain)
+    async with operating(harness, delivers=lambda: rng.random() < 0.5), time_passing(harness), asyncio.timeout(1200):
+        while not is_done(harness):
+            harness.kube.lagging, lags = True, lags + 1
+            await asyncio.sleep(rng.uniform(0, 12))
+            harness.kube.catch_up()
+            await asyncio.sleep(0.1)
+    assert lags > 0
+    assert len(harness.nodes.chain) == epochs, "its keys are still those of its members"

@@ -1,18 +1,20 @@
-"""Detection of a missing operator, based on the operator's Lease in the namespace.
+"""Detection of a missing operator, based on its Leases.
 
 Without a running operator, the status of a World is stale, so commands that show it must warn the user.
 """
 
 from __future__ import annotations
 
+import dataclasses
+import json
 import time
 from typing import Any
 
 from agentworld_client.util.clock import parse_time, unix_ms
+from agentworld_control.operator_lease import ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_core.errors import Unauthorized
 from agentworld_node.cli.kubectl.runner import Kubectl
 
-LEASE_NAME = "operator.agentworld.dev"
 LIST_OPERATORS_COMMAND = (
     "kubectl get pods -A -l app.kubernetes.io/part-of=agent-world,app.kubernetes.io/component=operator"
 )
@@ -26,11 +28,14 @@ POLL_SECONDS = 1.0
 def missing_operator_warning(kubectl: Kubectl) -> str:
     """Return a warning that no operator is running in the namespace, with the time and how to investigate.
 
-    Returns an empty string if an operator is running, or if the user is not allowed to read its Lease.
+    Returns an empty string if an operator is running, or if no Lease that the user may read can tell.
     """
     try:
-        lease = _read_lease(kubectl)
-        if _is_renewed(kubectl, lease):
+        location = _find_renewed_lease(kubectl)
+        if location is None:
+            return ""
+        lease = _read_lease(*location).get("spec") or {}
+        if _is_renewed(*location, lease):
             return ""
     except Unauthorized:
         return ""
@@ -42,13 +47,29 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
     )
 
 
-def _read_lease(kubectl: Kubectl) -> dict[str, Any]:
-    """Return the spec of the operator's Lease, or an empty dict if there is none."""
-    leases = kubectl.read("leases.coordination.k8s.io", f"--field-selector=metadata.name={LEASE_NAME}")["items"]
-    return dict(leases[0].get("spec") or {}) if leases else {}
+def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str] | None:
+    """Return the namespace and the name of the Lease that the namespace's operator renews all the time, if it has one.
+
+    Release 0.2.0 renews the Lease in the World's namespace. Later operators name another Lease in its annotations.
+    """
+    claim = _read_lease(kubectl, LEASE)
+    annotations, holder = (
+        claim.get("metadata", {}).get("annotations") or {},
+        claim.get("spec", {}).get("holderIdentity"),
+    )
+    if not holder or annotations.get(RENEWS_ON_DEMAND) != holder:
+        return kubectl, LEASE
+    namespace, _, name = annotations.get(ELECTION, "").partition("/")
+    return (dataclasses.replace(kubectl, namespace=namespace), name) if name else None
 
 
-def _is_renewed(kubectl: Kubectl, lease: dict[str, Any]) -> bool:
+def _read_lease(kubectl: Kubectl, name: str) -> dict[str, Any]:
+    """Return a Lease, or an empty dict if there is none."""
+    output = kubectl.run("get", f"leases.coordination.k8s.io/{name}", "--ignore-not-found", "--output=json")
+    return dict(json.loads(output)) if output.strip() else {}
+
+
+def _is_renewed(kubectl: Kubectl, name: str, lease: dict[str, Any]) -> bool:
     """Return whether an operator holds the Lease and is renewing it.
 
     This machine's clock may be wrong, so a Lease that looks expired is watched for one renewal period.
@@ -61,6 +82,6 @@ def _is_renewed(kubectl: Kubectl, lease: dict[str, Any]) -> bool:
         if time.monotonic() >= deadline:
             return False
         time.sleep(POLL_SECONDS)
-        if _read_lease(kubectl) != lease:
+        if _read_lease(kubectl, name).get("spec") != lease:
             return True
     return bool(lease.get("holderIdentity"))

@@ -19,6 +19,7 @@ from typer.testing import CliRunner
 
 from agentworld_client.util.clock import lease_time, unix_ms
 from agentworld_control.modules.status import module_status
+from agentworld_control.operator_lease import ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.tickets import TicketKey
 from agentworld_core.access import PlayerRules
@@ -52,6 +53,9 @@ elif words[:2] == ["get", "secret"]:
     if words[2] not in found["secrets"]:
         sys.exit(f"Error from server (Forbidden): secrets {{words[2]}} is forbidden")
     print(json.dumps({{"data": found["secrets"][words[2]]}}))
+elif words[0] == "get" and words[1].startswith("leases."):
+    if lease := found["leases"].get(words[1].partition("/")[2]):
+        print(json.dumps(lease))
 elif words[0] == "patch":
     (home / "patched.json").write_text(sys.stdin.read())
 elif words[0] == "get":
@@ -86,9 +90,8 @@ class Cluster:
         (home / "kubectl").chmod(0o755)
 
     def invoke(self, *words: str) -> Result:
-        leases = {"leases.coordination.k8s.io": [{"spec": self.operator}] if self.operator else []}
-        objects = {**leases, **self.says["objects"]}
-        (self._home / "cluster.json").write_text(json.dumps({**self.says, "objects": objects}))
+        leases = {LEASE: {"spec": self.operator}} if self.operator else {}
+        (self._home / "cluster.json").write_text(json.dumps({"leases": leases, **self.says}))
         return CliRunner().invoke(kubectl_commands.plugin, words)
 
     @property
@@ -199,10 +202,29 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     cluster.operator = {"holderIdentity": "o", "renewTime": "2026-01-01T00:00:00.000000Z"}
     renewed = {**cluster.operator, "renewTime": "2026-01-01T00:00:04.000000Z"}
-    found = iter([cluster.operator, cluster.operator, renewed])
-    monkeypatch.setattr(operator_liveness, "_read_lease", lambda _: next(found))
+    found = iter([cluster.operator, cluster.operator, cluster.operator, renewed])
+    monkeypatch.setattr(operator_liveness, "_read_lease", lambda *_: {"spec": next(found)})
     monkeypatch.setattr(operator_liveness, "POLL_SECONDS", 0)
     assert "one at a time" in cluster.invoke("roll").stdout
+
+
+@pytest.mark.parametrize(
+    ("holder", "leader", "is_live"), [("new", "new", True), ("new", "", False), ("old", "new", False)]
+)
+def test_operator_that_renews_on_demand_is_judged_by_the_lease_of_its_election(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, holder: str, leader: str, is_live: bool
+) -> None:
+    monkeypatch.setattr(operator_liveness, "RENEWAL_SECONDS", 0)
+    cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
+    cluster.says["leases"] = {
+        LEASE: {
+            "metadata": {"annotations": {RENEWS_ON_DEMAND: "new", ELECTION: "system/aw.leader"}},
+            "spec": {"holderIdentity": holder, "renewTime": "2026-01-01T00:00:00.000000Z"},
+        },
+        "aw.leader": {"spec": {"holderIdentity": leader, "renewTime": lease_time()}},
+    }
+    assert ("no operator has been active" not in cluster.invoke("roll").stdout) == is_live
+    assert any("aw.leader" in call and "--namespace=system" in call for call in cluster.calls) == (holder == "new")
 
 
 def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(

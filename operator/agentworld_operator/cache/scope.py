@@ -1,0 +1,303 @@
+"""Fill the caches for one watched namespace, or for the whole cluster.
+
+The custom resources are listed every few minutes, and kopf delivers their events in between. The list is needed because
+kopf reports neither the end of its own list, nor the deletions that it has missed while it was disconnected.
+
+All other kinds have an informer. The informers start with the first custom resource, so that an empty namespace costs
+no connections for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Protocol
+
+from agentworld_control.operator_lease import LEASE
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.planning.topology import WORLD_LABEL
+from agentworld_operator.cache.informer import Informer
+from agentworld_operator.cache.objects import ObjectCache
+from agentworld_operator.cache.references import REFERENCED_KINDS, ReferenceCache
+from agentworld_operator.errors import KubernetesError, describe_error
+from agentworld_operator.kube import (
+    CHILD_KINDS,
+    OPTIONAL_KINDS,
+    OWN_KINDS,
+    PROPOSAL_KINDS,
+    REQUIRED_KINDS,
+    ApiClient,
+    Query,
+    describe_scope,
+)
+from agentworld_operator.queue import Priority
+from agentworld_operator.resources.objects import Object, label, name_of, uid_of, version_of
+
+log = logging.getLogger(__name__)
+
+LIST_RETRY_SECONDS = 5.0
+
+MAX_LISTS = 4
+"""The number of lists in progress across all scopes. It limits the memory and the API load at a start."""
+
+
+class ScopeListener(Protocol):
+    """The callbacks through which a scope reports its state."""
+
+    def on_synced(self, scope: Scope) -> None:
+        """Start the reconciles that have waited for the first lists."""
+        ...
+
+    def on_abandoned(self, scope: Scope) -> None:
+        """Forget the Worlds of a scope that the operator may not read any more."""
+        ...
+
+    def on_lease_event(self, lease: Object) -> None:
+        """Handle a change of the operator's Lease in a namespace."""
+        ...
+
+
+@dataclass(frozen=True, kw_only=True)
+class Caches:
+    """The caches, and the other state that all scopes share."""
+
+    kube: ApiClient
+    objects: ObjectCache
+    references: ReferenceCache
+    lists: asyncio.Semaphore
+    """Limits the number of lists in progress."""
+    has_listed: asyncio.Event
+    """Set once any scope has listed the custom resources."""
+    restart_watches: asyncio.Event
+    """Set when kopf must start again, because it has missed events or the set of available kinds has changed."""
+
+
+class Scope:
+    """One watched namespace, or the whole cluster, with the state of its lists and watches."""
+
+    def __init__(self, namespace: str | None, caches: Caches, listener: ScopeListener):
+        self.namespace = namespace
+        self._caches = caches
+        self._listener = listener
+        self.kinds: tuple[str, ...] = ()
+        """The custom resources that the cache has. An optional kind is left out while its CRD or role is missing."""
+        self.error = ""
+        """Why the last list failed; empty if it succeeded."""
+        self.missed = MissedEvents()
+        self.watch_events = 0
+        self._rejections: dict[str, KubernetesError] = {}
+        self._children: dict[str, Informer] = {}
+        self._referenced: dict[str, Informer] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def __str__(self) -> str:
+        return describe_scope(self.namespace)
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether each kind has been listed, or has failed to be."""
+        informers = [*self._children.values(), *self._referenced.values()]
+        return bool(self.kinds and informers) and all(informer.was_attempted for informer in informers)
+
+    def covers(self, kind: str) -> bool:
+        """Return whether the cache has all objects of a kind that belong to a World."""
+        return kind in self.kinds or (kind in self._children and self._children[kind].is_synced)
+
+    def follows_references(self, kind: str) -> bool:
+        """Return whether changes to any object of a kind are reported, whatever its labels."""
+        return kind in self._referenced and self._referenced[kind].is_synced
+
+    def rejection_of(self, kind: str) -> KubernetesError | None:
+        """Return the API server's refusal to list an optional kind, which the cluster or the operator's role lacks."""
+        if kind in OPTIONAL_KINDS and kind in self._children:
+            return self._children[kind].rejection
+        return self._rejections.get(kind)
+
+    async def run(self, interval: float) -> None:
+        """List the custom resources about every ``interval`` seconds until cancelled."""
+        try:
+            while True:
+                await self.relist()
+                jitter = random.uniform(0.8, 1.0)  # noqa: S311 - spreads the lists of the namespaces over time
+                await asyncio.sleep(min(LIST_RETRY_SECONDS, interval) if self.error else interval * jitter)
+        finally:
+            await self.stop_informers()
+
+    async def relist(self) -> None:
+        """List the custom resources. A failure is logged and recorded in ``error``, but not raised."""
+        # A retry follows within seconds, when the events may still be in flight.
+        checks_watches = not self.error
+        try:
+            for kind in REQUIRED_KINDS:
+                await self._list_resources(kind, checks_watch=checks_watches)
+            optional = [kind for kind in PROPOSAL_KINDS if await self._list_optional(kind, checks_watch=checks_watches)]
+        except Exception as error:
+            message = f"failed to list resources in {self}: {describe_error(error)}"
+            if message != self.error:
+                remedy = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
+                is_internal = not isinstance(error, AgentWorldError)
+                log.warning("%s. Retrying; if this persists, %s", message, remedy, exc_info=is_internal)
+            self.error = message
+            return
+        if self.error:
+            log.info("listing resources in %s succeeded again", self)
+        self.error = ""
+        if self.missed.deaf:
+            log.warning("the watch of %s in %s has missed changes, restarting it", ", ".join(self.missed.deaf), self)
+            self._caches.restart_watches.set()
+        self.kinds = (*REQUIRED_KINDS, *optional)
+        self._caches.has_listed.set()
+        self._report_if_synced()
+
+    def on_event(self, kind: str, event: str, obj: Object) -> None:
+        """Handle a watch event of a custom resource or of an object with a World's label."""
+        self.watch_events += 1
+        if kind in OWN_KINDS:
+            self.missed.on_event(kind, event, obj)
+        if event == "DELETED":
+            self._caches.objects.remove(kind, obj)
+        else:
+            # kopf reports the objects of its own list without an event type.
+            self._caches.objects.put(kind, obj, is_listed=not event)
+
+    def start_informers(self) -> None:
+        """Start listing and watching the kinds that Worlds use, unless that has begun."""
+        if self._tasks:
+            return
+        kube, namespace = self._caches.kube, self.namespace
+
+        def create(query: Query, relist: Callable[[Query], Awaitable[str]], on_event: Any) -> Informer:
+            return Informer(kube, query, relist=relist, on_event=on_event, on_attempt=self._report_if_synced)
+
+        leases = create(Query("Lease", namespace, fields=f"metadata.name={LEASE}"), self._list_leases, self._on_lease)
+        self._referenced = {
+            kind: create(Query(kind, namespace, metadata_only=True), self._skip_list, self._on_reference)
+            for kind in REFERENCED_KINDS
+        }
+        self._children = {
+            kind: create(Query(kind, namespace, WORLD_LABEL), self._list, self.on_event) for kind in CHILD_KINDS
+        }
+        informers = (leases, *self._referenced.values(), *self._children.values())
+        self._tasks = [asyncio.create_task(informer.run(), name="informer") for informer in informers]
+
+    async def stop_informers(self) -> None:
+        """Stop the informers, and wait until their connections are closed."""
+        tasks, self._tasks, self._children, self._referenced = self._tasks, [], {}, {}
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _report_if_synced(self) -> None:
+        if self.is_synced:
+            self._listener.on_synced(self)
+
+    async def _list(self, query: Query, versions: dict[str, int] | None = None) -> str:
+        """Replace the cached objects of a kind with a list, and return its version. Add those of the objects by uid."""
+        cache, listed, version = self._caches.objects, set(), ""
+        async with self._caches.lists:
+            mark = cache.mark
+            async for page in self._caches.kube.pages(query):
+                cache.put_listed(query.kind, page.items, mark=mark)
+                listed |= {(obj["metadata"]["namespace"], name_of(obj)) for obj in page.items}
+                if versions is not None:
+                    versions |= {uid_of(obj): version_of(obj) for obj in page.items}
+                version = page.version
+        cache.drop_unlisted(query.kind, self.namespace, listed, mark=mark)
+        return version
+
+    async def _list_resources(self, kind: str, *, checks_watch: bool) -> None:
+        versions: dict[str, int] = {}
+        try:
+            await self._list(Query(kind, self.namespace), versions)
+        except KubernetesError as error:
+            # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
+            if kind == "World" and error.status in (403, 404):
+                await self._abandon()
+            raise
+        if checks_watch:
+            self.missed.check(kind, versions)
+
+    async def _list_optional(self, kind: str, *, checks_watch: bool) -> bool:
+        """List the WorldModules or AgentKeys, and return whether the cache has them.
+
+        The CRDs and roles may be managed apart from the chart, and be older. Worlds must be served all the same.
+        """
+        try:
+            await self._list_resources(kind, checks_watch=checks_watch)
+        except KubernetesError as error:
+            remedy = "if this persists, install the CRDs and roles of this version of the chart"
+            log.warning("failed to list the %ss in %s: %s; %s", kind, self, error, remedy)
+            if error.status not in (403, 404):
+                return kind in self.kinds
+            self._rejections[kind] = error
+            self.missed.check(kind, {})
+            return False
+        if self._rejections.pop(kind, None) is not None:
+            self._caches.restart_watches.set()  # kopf looks for the CRDs only when it starts
+        return True
+
+    async def _abandon(self) -> None:
+        """Drop the objects and stop the informers of this scope, until it can be listed again."""
+        self.kinds, self.missed = (), MissedEvents()
+        await self.stop_informers()
+        self._caches.objects.clear(self.namespace)
+        self._listener.on_abandoned(self)
+
+    async def _skip_list(self, query: Query) -> str:
+        """Start the watch of a referenced kind at the present. The objects are read when a reconcile needs them."""
+        version = await self._caches.kube.current_version(query)
+        self._caches.references.invalidate_all(query.kind, self.namespace)
+        return version
+
+    def _on_reference(self, kind: str, event: str, obj: Object) -> None:
+        # A user's Secret may hold a token that the edit revokes. The operator reads its own Secrets by name only to
+        # check that the name is free.
+        may_revoke = kind == "Secret" and not label(obj, WORLD_LABEL)
+        self._caches.references.on_event(
+            kind, event, obj, priority=Priority.REVOCATION if may_revoke else Priority.EDIT
+        )
+
+    async def _list_leases(self, query: Query) -> str:
+        version = ""
+        async for page in self._caches.kube.pages(query):
+            for lease in page.items:
+                self._listener.on_lease_event(lease)
+            version = page.version
+        return version
+
+    def _on_lease(self, _kind: str, _event: str, lease: Object) -> None:
+        self._listener.on_lease_event(lease)
+
+
+class MissedEvents:
+    """Detects a watch of a custom resource that has stopped delivering events. ``deaf`` lists the affected kinds."""
+
+    def __init__(self) -> None:
+        self._delivered: dict[tuple[str, str], int] = {}
+        self._suspects: dict[str, dict[str, int]] = {}
+        self.deaf: tuple[str, ...] = ()
+
+    def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> None:
+        """Record the version that a watch has delivered."""
+        if event == "DELETED":
+            self._delivered.pop((kind, uid_of(obj)), None)
+        else:
+            self._delivered[kind, uid_of(obj)] = version_of(obj)
+
+    def check(self, kind: str, listed: Mapping[str, int]) -> None:
+        """Compare the versions in a fresh list, by uid, with the delivered ones, and update ``deaf``.
+
+        The event for a listed version may still be in flight. It counts as missed if the watch has still not reached
+        that version at the next check.
+        """
+        before = self._suspects.get(kind, {})
+        has_missed_event = any(uid in listed for uid in self._undelivered(kind, before.items()))
+        self._suspects[kind] = self._undelivered(kind, listed.items())
+        other_kinds = tuple(name for name in self.deaf if name != kind)
+        self.deaf = (*other_kinds, kind) if has_missed_event else other_kinds
+
+    def _undelivered(self, kind: str, versions: Iterable[tuple[str, int]]) -> dict[str, int]:
+        return {uid: version for uid, version in versions if self._delivered.get((kind, uid), 0) < version}
