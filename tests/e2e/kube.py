@@ -95,6 +95,12 @@ class Cluster:
         """Either "local" or "kind"."""
         return self.tool("provider").strip()
 
+    def host_address(self) -> str:
+        """Return the IP address at which the cluster's pods reach this machine."""
+        nodes = json.loads(self.kubectl("get", "nodes", "-o", "json"))["items"]
+        addresses = {row["type"]: row["address"] for row in nodes[0]["status"]["addresses"]}
+        return str(addresses["InternalIP"]).rpartition(".")[0] + ".1"
+
     def start(self) -> None:
         """Start the cluster, build and load our images, and install the operator."""
         self.tool("up")

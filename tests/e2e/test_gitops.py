@@ -1,4 +1,4 @@
-"""Deploy examples/gitops-tls with ``kubectl apply -k``, and change its rules by commits while its agents act.
+"""Deploy examples/gitops-backup with ``kubectl apply -k``, change its rules by commits, and recover it from a loss.
 
 The tests share one town, and each leaves it with the original rules. ``pytest -s`` prints the time that changes take.
 """
@@ -20,18 +20,28 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_operator.leadership import LEASE
 from tests.e2e.kube import TIMEOUT_SECONDS, TOOL, Body, Cluster, Namespace, signal_pod, wait_until
-from tests.e2e.town import MODULES, ProtectedTown, Town
+from tests.e2e.town import MODULES, BackedUpTown, Town
+from tests.integration.buckets import serving
 
 FOLK = "app.kubernetes.io/name=folk"
+BUCKET_PORT = 9000  # one of the ports that the operator's NetworkPolicy allows
 
 
 @pytest.fixture(scope="module")
-def town(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
+def endpoint(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The URL of an object store on this machine."""
+    host = cluster.host_address()
+    with serving(tmp_path_factory.mktemp("store"), BUCKET_PORT, host=host):
+        yield f"http://{host}:{BUCKET_PORT}"
+
+
+@pytest.fixture(scope="module")
+def town(cluster: Cluster, endpoint: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BackedUpTown]:
     """The town after one ``kubectl apply -k``. At the end, its history must replay and its namespace be deletable."""
     namespace = Namespace(cluster, "gitops")
     namespace.create()
     try:
-        running = ProtectedTown(namespace, tmp_path_factory.mktemp("repository"))
+        running = BackedUpTown(namespace, tmp_path_factory.mktemp("repository"), endpoint=endpoint)
         running.deploy()
         seconds = running.wait_module() + running.wait_module(name="looks")
         print(f"from the first apply to active: {seconds:.1f} s")
@@ -188,6 +198,29 @@ def test_deleting_the_resource_deactivates_the_module_and_keeps_its_data(town: T
     town.sync()
     town.wait_module()
     assert town.goods("before-deletion") == 1
+
+
+def test_same_commit_restores_the_town_after_its_namespace_is_deleted(town: BackedUpTown) -> None:
+    namespace = town.namespace
+    assert town.harvest("before-loss") == 1
+    genesis_hash, module, alma = town.status["genesisHash"], town.module(), town.read("value", "agent/alma")
+    proposals, tip = count_proposals(town), town.read("tip")
+    town.wait("the bucket has the block", lambda: town.status["storage"]["bucketHeight"] >= tip.height)
+    namespace.cluster.kubectl("delete", "namespace", namespace.name, f"--timeout={TIMEOUT_SECONDS}s")
+
+    namespace.create()
+    town.deploy()
+    seconds = town.wait_module() + town.wait_module(name="looks")
+    print(f"from the apply to the restored rules: {seconds:.1f} s")
+    town.wait_ready()
+    assert town.status["genesisHash"] == genesis_hash
+    assert (town.module()["version"], town.module()["sinceHeight"]) == (module["version"], module["sinceHeight"])
+    assert count_proposals(town) == proposals
+    assert town.goods("before-loss") == 1
+    wait_for_event(town, "agent.moved", agent="alma")
+    assert town.read("value", "agent/alma")["public_key"] == alma["public_key"]
+    assert not namespace.is_true("aw", "town", "Degraded")
+    # The fixture runs `verify --replay` at the end, over the blocks from before and after the loss.
 
 
 @pytest.mark.long

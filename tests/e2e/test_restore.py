@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter
@@ -34,13 +33,6 @@ def doomed() -> Iterator[Cluster]:
         cluster.tool("down", "--purge")
 
 
-def host_address(cluster: Cluster) -> str:
-    """Return the IP address at which the cluster's pods reach this machine."""
-    nodes = json.loads(cluster.kubectl("get", "nodes", "-o", "json"))["items"]
-    addresses = {row["type"]: row["address"] for row in nodes[0]["status"]["addresses"]}
-    return str(addresses["InternalIP"]).rpartition(".")[0] + ".1"
-
-
 def bucket_spec(host: str, **more: str) -> Body:
     """Return the spec of the test's S3 bucket, served at ``host``."""
     return {"bucket": "worlds", "endpoint": f"http://{host}:{PORT}", "secretRef": {"name": "s3"}, **more}
@@ -61,7 +53,7 @@ def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Clu
     identity, harbor = pyrage.x25519.Identity.generate(), Namespace(doomed, "harbor")
     recipient, running = str(identity.to_public()), RunningWorld(harbor, "harbor")
 
-    host = host_address(doomed)
+    host = doomed.host_address()
     with serving(tmp_path, PORT, host=host):
         harbor.create()
         harbor.apply(SECRET, manifest(bucket_spec(host), recipient))
@@ -78,7 +70,7 @@ def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Clu
         doomed.tool("down", "--purge")
 
     doomed.start()
-    host = host_address(doomed)
+    host = doomed.host_address()
     with serving(tmp_path, PORT, host=host):
         restore = {"from": bucket_spec(host), "height": height, "identityRef": {"name": "key"}}
         harbor.create()

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import pyrage
+
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
@@ -22,9 +24,11 @@ from tests.authority import Authority
 from tests.e2e.kube import REPOSITORY, Body, Namespace, RunningWorld
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.traffic import Traffic, assert_each_once
+from tests.integration.buckets import SECRET
 
 RULES = "town/town.py"
 MODULES = "gitops/rules.yaml"
+BACKUP = "gitops-backup/world.yaml"
 HARVEST = "add(person(action.actor), goods, 1)"
 
 
@@ -38,7 +42,7 @@ class Town(RunningWorld):
         self.repository = repository
         self.credentials: dict[str, str] = {}
         """The arguments ``token`` and ``ca_file`` of a client, if the World needs them."""
-        for example in ("gitops", "gitops-tls", "town"):
+        for example in ("gitops", "gitops-tls", "gitops-backup", "town"):
             shutil.copytree(REPOSITORY / "examples" / example, repository / example)
         self.git("init", "--initial-branch=main")
         self.git("add", ".")
@@ -59,12 +63,17 @@ class Town(RunningWorld):
 
     def edit(self, file: str, old: str, new: str) -> int:
         """Replace the first occurrence of a text, commit and apply the change, and return its line number."""
+        line = self.commit(file, old, new)
+        self.sync()
+        return line
+
+    def commit(self, file: str, old: str, new: str) -> int:
+        """Replace the first occurrence of a text, commit the change, and return its line number."""
         path = self.repository / file
         before, found, after = path.read_text(encoding="utf-8").partition(old)
         assert found, f"{file} does not contain {old!r}"
         path.write_text(before + new + after, encoding="utf-8")
         self.git("commit", "-am", f"Edit {file}")
-        self.sync()
         return before.count("\n") + 1
 
     def set_harvest(self, amount: object) -> int:
@@ -136,6 +145,7 @@ class ProtectedTown(Town):
 
     def deploy(self) -> None:
         """Store a certificate and apply the example, as the guide does. Then get credentials for this machine."""
+        vars(self).pop("url", None)  # a new Service has another address
         authority, ca_file = Authority(), self.repository / "ca.crt"
         ca_file.write_text(authority.pem)
 
@@ -163,3 +173,21 @@ class ProtectedTown(Town):
         for condition in ("Ready", "AccessApplied", "CertificateValid"):
             self.wait(f"World is {condition}", partial(self.namespace.is_true, "aw", self.name, condition))
         self.wait("the gateway serves the certificate for its address", answers)
+
+
+class BackedUpTown(ProtectedTown):
+    """The town of examples/gitops-backup, with its bucket at ``endpoint``."""
+
+    overlay = "gitops-backup"
+
+    def __init__(self, namespace: Namespace, repository: Path, *, endpoint: str):
+        super().__init__(namespace, repository)
+        self.identity = pyrage.x25519.Identity.generate()
+        self.commit(BACKUP, "https://minio.example:9000", endpoint)
+        self.commit(BACKUP, "age1-replace-with-your-public-key", str(self.identity.to_public()))
+
+    def deploy(self) -> None:
+        """Store the Secrets that are not in git, and apply the example."""
+        self.namespace.apply(SECRET)
+        self.namespace.write_secret("backup-key", {"key.txt": str(self.identity)})
+        super().deploy()
