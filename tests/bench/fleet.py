@@ -178,6 +178,7 @@ def measure_paused(clusters: Sequence[Cluster], sizes: Sizes) -> Result:
 def measure_living(clusters: Sequence[Cluster], sizes: Sizes) -> Iterator[Result]:
     """Measure the cost of a living World, for both operators in the same windows."""
     in_parallel(lambda cluster: cluster.grow(sizes.living), clusters)
+    time.sleep(1.25 * sizes.window_seconds)  # The operator polls a World more often for a minute after a change.
     sides, _ = measure_steady_state(clusters, sizes)
     cpu = [[usage.per_minute(usage.cpu_seconds) / sizes.living for usage in side] for side in sides]
     case = f"Operator, {sizes.living} living Worlds"

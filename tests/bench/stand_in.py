@@ -181,7 +181,7 @@ class StandIn:
             await nodes.publish_revocation(address, statement, force="force" in request.query)
             self._revoked_at.setdefault(statement.key_id, time.monotonic())
         else:
-            raise NotImplementedError(f"the stand-in does not simulate {request.method} {path}; add it to _route")
+            raise LookupError(f"the stand-in does not simulate {request.method} {path}; add it to _route")
         nodes.step()
         return web.json_response({})
 
