@@ -32,7 +32,7 @@ from agentworld_operator.reconcile.events import (
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.undeclared_modules import read_undeclared
-from agentworld_operator.resources.objects import Object, annotation, by_name, name_of, uid_of
+from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.keys import key_status
@@ -125,26 +125,31 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
 
 
 async def write_progress(context: Context, facts: WorldFacts) -> bool | None:
-    """Publish new block heights without a reconcile, and return whether a throttled status has yet to be written.
+    """Publish new block heights without a reconcile, and return whether further statuses may have to be written.
 
-    Write nothing and return None if the statuses would change in any other way, which only a reconcile may decide.
+    Write nothing and return None if the next status would change in any other way, which only a reconcile may decide.
     """
     metadata = facts.topology.world.metadata
     raw_world = await context.kube.get("World", metadata.namespace, metadata.name)
     if raw_world is None or uid_of(raw_world) != metadata.uid:
         return None
-    validators = by_name(resources_of(metadata.name, await context.kube.find("Validator", metadata.namespace)))
-    previous = context.status_cache.with_written_status
-    updates = [_StatusUpdate(raw_world, world_status(facts, previous(raw_world)))]
-    updates += [
-        _StatusUpdate(stored, validator_status(facts, node, previous(stored)))
-        for node in facts.validators
-        if (stored := validators.get(node.name))
-    ]
-    changed = [update for update in updates if update.status != previous(update.stored).get("status")]
-    if not all(_differs_only_in_progress(context, update.stored, update.status) for update in changed):
-        return None
-    return await _write_throttled(context, changed, now_ms=facts.now_ms)
+    nodes = {node.name: node for node in facts.validators}
+    validators = resources_of(metadata.name, await context.kube.find("Validator", metadata.namespace))
+    waiting = [raw_world, *(stored for stored in validators if name_of(stored) in nodes)]
+    # Only one status may be written, so the others are not computed unless that one is unchanged.
+    while stored := context.throttle.pick_next(waiting, now_ms=facts.now_ms):
+        previous = context.status_cache.with_written_status(stored)
+        if stored is raw_world:
+            status = world_status(facts, previous)
+        else:
+            status = validator_status(facts, nodes[name_of(stored)], previous)
+        if _differs_only_in_progress(context, stored, status):
+            await _write_throttled(context, [_StatusUpdate(stored, status)], now_ms=facts.now_ms)
+            return True
+        if status != previous.get("status"):
+            return None
+        waiting.remove(stored)
+    return bool(waiting)
 
 
 def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:
