@@ -22,7 +22,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.operator_lease import LEASE
 from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
-from agentworld_operator.cache.changes import WorldKey
+from agentworld_operator.cache.changes import WorldKey, priority_of
 from agentworld_operator.cache.objects import ObjectCache
 from agentworld_operator.cache.references import Reader, ReferenceCache
 from agentworld_operator.cache.scope import MAX_LISTS, Caches, Scope
@@ -133,8 +133,11 @@ class Controller:
         )
         # With ``kubectl delete --cascade=orphan`` the user keeps all objects, regardless of the policy.
         if deletes_data and "orphan" not in (obj["metadata"].get("finalizers") or []):
-            self._context.pending_cleanups.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
-            self._on_change(WorldKey(obj["metadata"]["namespace"], obj["metadata"]["name"]), Priority.EDIT)
+            key = WorldKey(obj["metadata"]["namespace"], obj["metadata"]["name"])
+            self._context.pending_cleanups.add((key.namespace, uid_of(obj)))
+            # A read may have shown the deletion before this event, and then the World has been forgotten.
+            self._known.setdefault(key.namespace, set()).add(key.name)
+            self._on_change(key, Priority.EDIT)
         scope.on_event(kind, event, obj)
 
     def on_lease_event(self, lease: Object) -> None:
@@ -205,7 +208,17 @@ class Controller:
 
     def _resume(self, namespace: str | None) -> None:
         for key in [key for key in self._postponed if namespace in (None, key.namespace)]:
-            self.queue.add(key, priority=self._postponed.pop(key))
+            priority = self._postponed.pop(key)
+            self.queue.add(key, priority=priority if key in self._managed else self._priority_at_start(key))
+
+    def _priority_at_start(self, key: WorldKey) -> Priority:
+        """Return how urgent a World is according to its statuses.
+
+        A standby sees every edit, but the leader has applied most of them. After a failover, they must not delay the
+        few that it has not.
+        """
+        cached = [(kind, obj) for kind in OWN_KINDS for obj in self.caches.objects.of_world(kind, key)]
+        return max((priority_of(kind, obj, is_discovered=True) for kind, obj in cached), default=Priority.RESYNC)
 
     def _forget(self, key: WorldKey) -> None:
         """Drop all memory of a World that is gone."""
@@ -245,6 +258,7 @@ class Controller:
             if self._keeps_failing(world):
                 self.modules.queue.add(key)  # their statuses must show the failure too
                 self.agent_keys.queue.add(key)
+                world.modules_at = 0.0  # and its end
             raise
         previous, world.outcome = world.outcome, outcome
         has_changed = priority >= Priority.CHANGE or (previous is not None and _differs(previous, outcome))

@@ -46,6 +46,8 @@ class Election:
     async def sync(self) -> float:
         """Run one round: acquire or renew the Lease if possible. Return the delay in seconds until the next round."""
         self._report_term()
+        now_ms = self.lease.now_ms()
+        deadline_ms = now_ms + (self.lease.keeper.expires_in(now_ms) or 0)
         try:
             if not (self.lease.is_known and self.lease.is_held):
                 await self.lease.read()
@@ -56,6 +58,8 @@ class Election:
             return self._record_failure(error)
         else:
             self._is_rejected = False
+            if self.lease.is_held and self.lease.now_ms() >= deadline_ms:
+                self._reported_term = None  # the Lease was overdue during the request, and work was postponed then
             return RETRY_SECONDS
         finally:
             self._report_term()
@@ -71,7 +75,8 @@ class Election:
             log.warning("failed to release Lease %s, leaving it to expire: %s", self.lease, error)
 
     def _record_failure(self, error: KubernetesError) -> float:
-        if not error.is_rejection:
+        # An API server that is starting answers 403 for a moment. A new term would reconcile all Worlds again.
+        if self.lease.is_held or not error.is_rejection:
             log.warning("failed to acquire or renew Lease %s, retrying: %s", self.lease, error)
             return 1.0 if self.lease.is_held else RETRY_SECONDS
         if not self._is_rejected:

@@ -47,7 +47,8 @@ class GovernedQueue:
         """Reconcile the resources of one World, and return the delay in seconds until the next run."""
         term, reader = self._runner.leadership.term(key.namespace), Reader(key, self._kind)
         if term is None:
-            return None  # the World is reconciled when the namespace is claimed, which queues these resources again
+            # If a late renewal resumes the same term, no reconcile of the World queues these resources again.
+            return RETRY_SECONDS if self._runner.caches.objects.has("World", key) else None
         try:
             return await self._runner.run(
                 lambda context: self._reconcile(context, key), self._context, reader=reader, term=term

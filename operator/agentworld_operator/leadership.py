@@ -212,18 +212,15 @@ class Leadership:
         claim = self._claims.get(namespace)
         if claim is None:
             return None
-        was_claimed = self.term(namespace) is not None
         try:
-            delay = await self._sync(claim)
+            return await self._sync(claim)
         except NotLeading:
-            return RETRY_SECONDS if claim.writers else None  # the next election resumes the attempts
-        if not was_claimed and self.term(namespace) is not None:
-            self._listener.on_leading(namespace)
-        return delay
+            return None  # the next election resumes the rounds
 
     def _on_elected(self) -> None:
-        for claim in self._claims.values():
+        for namespace, claim in self._claims.items():
             claim.was_attempted = False
+            self._queue.add(namespace)  # a question or a takeover may have arrived in the meantime
         self._listener.on_leading(None)
 
     async def _sync(self, claim: _Claim) -> float | None:
@@ -237,6 +234,7 @@ class Leadership:
                 return None
             if (election_term := self.election.term) is None:
                 raise NotLeading(f"this operator does not hold Lease {self.election.lease}")
+            previous_term = self.term(namespace)
             # A reconcile may have called this round. Its fence would block the renewal that it waits for.
             with fenced(lambda: self._check_elected(election_term)):
                 try:
@@ -248,6 +246,8 @@ class Leadership:
                     self._queue.add(namespace, delay=RETRY_SECONDS)
                     raise
                 claim.failing_since_ms = claim.failure_reported_ms = None
+                if self.term(namespace) not in (None, previous_term):
+                    self._listener.on_leading(namespace)
                 await self._check_other_operator(claim)
         has_work = claim.namespace_deleted or claim.writers or claim.lease.annotation(CONTENDER)
         return RETRY_SECONDS if has_work or self.term(namespace) is None else None
@@ -268,7 +268,9 @@ class Leadership:
         claim.namespace_deleted = claim.namespace_deleted and lease.live is None
         is_asked = bool(lease.annotation(CONTENDER))
         is_claimed = claim.term is not None and claim.term.election == election_term
-        if is_claimed and not (claim.writers or is_asked):
+        # After a failure, only a renewal shows that the Lease works again. A policy may allow reads and refuse writes.
+        has_failed = claim.failing_since_ms is not None
+        if is_claimed and not (claim.writers or is_asked or has_failed):
             return
         election = "" if election_term == UNELECTED else str(self.election.lease)
         if lease.holder not in ("", self._identity) and lease.annotation(RENEWS_ON_DEMAND) == lease.holder:

@@ -232,6 +232,8 @@ class Scope:
             log.warning("failed to list the %ss in %s: %s; %s", kind, self, error, remedy)
             if error.status not in (403, 404):
                 return kind in self.kinds
+            if kind not in self._rejections:
+                self._caches.restart_watches.set()  # kopf may have started already, and would repeat its requests
             self._rejections[kind] = error
             self.missed.check(kind, {})
             return False
@@ -241,7 +243,9 @@ class Scope:
 
     async def _abandon(self) -> None:
         """Drop the objects and stop the informers of this scope, until it can be listed again."""
-        self.kinds, self.missed = (), MissedEvents()
+        self.kinds = ()
+        for kind in OWN_KINDS:
+            self.missed.check(kind, {})
         await self.stop_informers()
         self._caches.objects.clear(self.namespace)
         self._listener.on_abandoned(self)
