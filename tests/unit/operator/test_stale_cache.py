@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.controller import Controller
 from agentworld_operator.queue import Priority
 from tests.unit.operator.harness import Harness, running
@@ -42,20 +43,35 @@ def changes(harness: Harness, *prefixes: str) -> list[str]:
     return [write for write in harness.kube.writes if write.startswith(prefixes)]
 
 
-@pytest.mark.parametrize("lost", [("Secret",), ("Secret", "ConfigMap", "PersistentVolumeClaim", "Pod")], ids=str)
-async def test_no_key_and_no_genesis_is_created_because_the_cache_lacks_them(lost: tuple[str, ...]) -> None:
+async def test_no_key_is_created_because_the_cache_lacks_it() -> None:
     harness = await running(1)
-    before = copy.deepcopy({key: obj for key, obj in harness.kube.objects.items() if key[0] in ("Secret", "ConfigMap")})
+    before = copy.deepcopy({key: obj for key, obj in harness.kube.objects.items() if key[0] == "Secret"})
     async with lagging(harness) as operator:
-        if "ConfigMap" in lost:
-            harness.kube.merge("World", "aurora", {"status": None})
-            show(operator, harness.kube.read("World", "aurora"))
-        for (kind, _, _), obj in harness.kube.objects.items():
-            if kind in lost:
-                show(operator, obj, deleted=True)
-    assert changes(harness, "create Secret", "create ConfigMap", "apply", "delete", "patch Secret") == []
+        for secret in before.values():
+            show(operator, secret, deleted=True)
+    assert changes(harness, "create Secret", "apply", "delete", "patch Secret") == []
     assert all(harness.kube.objects[key] == obj for key, obj in before.items())
     assert harness.world["phase"] == "Ready"
+
+
+@pytest.mark.parametrize("is_taken_back", [True, False])
+async def test_no_genesis_is_created_for_an_edit_that_was_taken_back(is_taken_back: bool) -> None:
+    harness = Harness()
+    harness.apply("World", "aurora", validators={"replicas": 1}, paused=True)
+    async with lagging(harness) as operator:
+        show(operator, harness.kube.merge("World", "aurora", {"spec": {"paused": False}}))
+        harness.apply("World", "aurora", paused=is_taken_back)
+    assert ("aurora-genesis" in harness.kube.names("ConfigMap")) != is_taken_back
+
+
+@pytest.mark.parametrize("is_taken_back", [True, False])
+async def test_no_node_gets_a_command_for_a_request_that_was_taken_back(is_taken_back: bool) -> None:
+    harness = await running(4)
+    async with lagging(harness) as operator:
+        show(operator, harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: "aurora-3"}}}))
+        if is_taken_back:
+            harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: None}}})
+    assert bool(harness.nodes.transfer_recipients) != is_taken_back
 
 
 async def test_no_key_is_revoked_for_an_edit_that_was_taken_back() -> None:
