@@ -68,19 +68,18 @@ class KeptLease:
         if self.live is not None:
             self.keeper.observe(self.now_ms(), dataclasses.replace(parse_lease_record(self.live), holder=None))
 
-    async def advance(self, *, wanted: bool, annotations: Mapping[str, str | None] | None = None) -> bool:
-        """Acquire, renew or release the Lease if that is due, and return whether it was written.
+    async def advance(self, *, wanted: bool, annotations: Mapping[str, str | None] | None = None) -> None:
+        """Acquire, renew or release the Lease if that is due.
 
         Raise Conflict or AlreadyExists if another operator was faster.
         """
         started_ms = self.now_ms()
         decision = self.keeper.decide(started_ms, wanted=wanted)
         if isinstance(decision, int):
-            return False
+            return
         async with self._request():
             self.live = await self._write(decision, annotations or {})
         self.keeper.note_written(started_ms, parse_lease_record(self.live))
-        return True
 
     async def annotate(self, annotations: Mapping[str, str]) -> None:
         """Set annotations on the Lease of another holder. Raise Conflict if it has changed since it was read."""
