@@ -171,11 +171,16 @@ def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: 
 
 def test_deleted_world_can_be_adopted_and_deletion_policy_delete_removes_its_data(namespace: Namespace) -> None:
     manifest = world("brief", validators={"replicas": 1})
-    namespace.apply(manifest)
     brief = RunningWorld(namespace, "brief")
-    brief.wait_ready()
+    # A failed first installation is removed and retried, as Helm and Flux do it, and needs no annotation.
+    namespace.apply(world("brief", validators={"replicas": 1}, image={"tag": "missing", "pullPolicy": "Never"}))
+    brief.wait("the pull fails", lambda: "ImagePullFailed" in namespace.condition("aw", "brief", "Degraded").values())
     brief.wait_reasons("WorldInitialized")  # checked on a new world, because Events expire after an hour
+    namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
+    namespace.apply(manifest)
+    brief.wait_ready()
     acknowledged = asyncio.run(act(brief.gateway_url(), 5))
+    brief.wait("the operator knows of a block", lambda: brief.status["head"]["height"] > 0)
     genesis = brief.status["genesisHash"]
     namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     kinds = "aw,awv,awk,pods,services,deployments,leases,roles,rolebindings,serviceaccounts,pdb,netpol"
