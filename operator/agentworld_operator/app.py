@@ -194,7 +194,7 @@ async def _run(settings: Settings) -> int:
     try:
         # With a shared limit, one World's unreachable nodes could take all connections, and the nodes of other Worlds
         # would time out. The number of pods bounds the connections.
-        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=3 * settings.quiet_poll_seconds)
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=2 * settings.quiet_poll_seconds)
         async with aiohttp.ClientSession(connector=connector, trace_configs=[fence_requests()]) as session:
             context = Context(kube=kube, nodes=functools.partial(node_client, session), settings=settings)
             await _serve(Controller(kube, context), kube.requests, settings)

@@ -63,8 +63,9 @@ class Poller:
             while True:
                 now = self._clock()
                 waiting = sorted((world.poll_at, key) for key, world in self._worlds.items() if _can_be_polled(world))
+                patience = longest_pause if self._queue.is_editing else 0.0  # an edit goes first
                 for poll_at, key in waiting[:POLL_BATCH_SIZE]:
-                    if poll_at <= now:
+                    if poll_at + patience <= now:
                         polls.create_task(self.poll(key))
                 pause = waiting[0][0] - now if waiting else longest_pause
                 await asyncio.sleep(min(max(pause, POLL_PAUSE_SECONDS), longest_pause))

@@ -32,6 +32,9 @@ Reconcile = Callable[[K], Awaitable[float | None]]
 GROUP_PENALTY_SECONDS = 300
 """How far a key falls behind for each key of its group that is in progress."""
 
+YIELD_SECONDS = 30.0
+"""Periodic work waits for at most this long while edits are in progress, so that a stream of edits cannot starve it."""
+
 _RELEASE_WORKER: ContextVar[Callable[[], None] | None] = ContextVar("release_worker", default=None)
 
 
@@ -105,6 +108,11 @@ class WorkQueue(Generic[K]):
         """Return whether a key is due or in progress."""
         return key in self._busy or (key in self._due and self._due[key] <= self._clock())
 
+    @property
+    def is_editing(self) -> bool:
+        """Whether a worker is busy with an edit. All work shares one event loop, so any other would slow it down."""
+        return any(self._busy[key] >= Priority.EDIT for key in self._attached)
+
     def depth(self) -> int:
         """Return the number of keys that are due or in progress. Keys that are scheduled for later do not count."""
         now = self._clock()
@@ -171,12 +179,16 @@ class WorkQueue(Generic[K]):
         if key in self._attached:
             self._attached.remove(key)
             self._worker_freed.set()
+            self._wake.set()
 
     async def _next(self) -> K:
         """Wait until a key is due and not in progress, then mark it as in progress and return it."""
         while True:
             now = self._clock()
             waiting = {key: due for key, due in self._due.items() if key not in self._busy}
+            if self.is_editing:
+                resyncs = [key for key in waiting if self._priorities[key] == Priority.RESYNC]
+                waiting |= {key: waiting[key] + YIELD_SECONDS for key in resyncs}
             if ready := [key for key, due in waiting.items() if due <= now]:
                 return self._take_fairly(ready)
             self._wake.clear()

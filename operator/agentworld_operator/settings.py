@@ -42,7 +42,7 @@ class Settings:
     workers: int = 4
     poll_seconds: float = 3.0
     """The interval at which the nodes of a World are polled during the first minute after a change."""
-    quiet_poll_seconds: float = 15.0
+    quiet_poll_seconds: float = 20.0
     """The interval at which the nodes of any other World are polled."""
     relist_seconds: float = 180.0
     """The interval at which the custom resources are listed. Each World is reconciled after one or two of these."""

@@ -18,7 +18,6 @@ import pytest
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
-from agentworld_operator.leadership import LEASE
 from tests.e2e.kube import TIMEOUT_SECONDS, TOOL, Body, Cluster, Namespace, signal_pod, wait_until
 from tests.e2e.town import MODULES, BackedUpTown, Town
 from tests.integration.buckets import serving
@@ -158,7 +157,7 @@ def kill_operator_after(town: Town, wait_for_step: Callable[[], object]) -> None
     signal_pod(pod, signal.SIGKILL)
     # Skip two delays: the kubelet's restart backoff, and the expiry of the dead operator's Lease.
     cluster.kill_operator()
-    town.namespace.kubectl("delete", "lease", LEASE, "--ignore-not-found")
+    cluster.kubectl("-n", pod["metadata"]["namespace"], "delete", "lease", "agent-world.leader", "--ignore-not-found")
 
 
 def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_step(town: Town) -> None:

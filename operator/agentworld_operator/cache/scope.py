@@ -55,6 +55,10 @@ class ScopeListener(Protocol):
         """Forget the Worlds of a scope that the operator may not read any more."""
         ...
 
+    def on_user_secret(self, namespace: str) -> None:
+        """Handle the change of any Secret without a World's label."""
+        ...
+
     def on_lease_event(self, lease: Object) -> None:
         """Handle a change of the operator's Lease in a namespace."""
         ...
@@ -260,6 +264,8 @@ class Scope:
         # A user's Secret may hold a token that the edit revokes. The operator reads its own Secrets by name only to
         # check that the name is free.
         may_revoke = kind == "Secret" and not label(obj, WORLD_LABEL)
+        if may_revoke:
+            self._listener.on_user_secret(obj["metadata"]["namespace"])
         self._caches.references.on_event(
             kind, event, obj, priority=Priority.REVOCATION if may_revoke else Priority.EDIT
         )

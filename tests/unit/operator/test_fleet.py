@@ -124,16 +124,16 @@ async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_heal
         harness.nodes.uptime_ms = 3_600_000
         async with time_passing(harness, blocks=True):
             await asyncio.sleep(400)  # longer than the time after which an old renewal counts as a missing leader
-            assert harness.nodes.height - harness.world["head"]["height"] <= 31
+            assert harness.nodes.height - harness.world["head"]["height"] <= 41
         written = writes_since(harness, start)
-        assert (operator.queue.done, harness.kube.reads, written.total() <= 27) == (done, {}, True)
+        assert (operator.queue.done, harness.kube.reads, written.total() <= 20) == (done, {}, True)
         assert written.keys() == {"status World aurora", *(f"status Validator aurora-{n}" for n in range(4))}
         async with time_passing(harness):
-            await asyncio.sleep(95)
+            await asyncio.sleep(125)
             heights = {harness.status("Validator", f"aurora-{n}")["head"]["height"] for n in range(4)}
             assert heights == {harness.world["head"]["height"]} == {harness.nodes.height}, "after the last block"
             harness.nodes.unreachable = ["aurora-1"]
-            await eventually(lambda: harness.world["validators"]["ready"] == 3, seconds=16, pause=1)
+            await eventually(lambda: harness.world["validators"]["ready"] == 3, seconds=21, pause=1)
 
 
 async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -> None:
@@ -143,7 +143,7 @@ async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -
     async with operating(harness, relist_seconds=3600) as operator, time_passing(harness):
         await reconciled(operator)
         harness.nodes.height = 3
-        await eventually(lambda: harness.world["phase"] == "QuorumLost", seconds=31, pause=1)
+        await eventually(lambda: harness.world["phase"] == "QuorumLost", seconds=41, pause=1)
 
 
 @pytest.mark.slow
@@ -177,14 +177,16 @@ async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(monkey
     monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
     for number in range(10, 40):
         put_observed(harness, "World", f"w{number}", {})
+    put_observed(harness, "World", "w40", {"gateway": {"access": {"tokens": [{"name": "team"}]}}})
     put_observed(harness, "MembershipKey", "w35", {"world": "w35"})
     harness.kube.merge("World", "w30", {"spec": {"hibernated": True}}, namespace="w30")
     harness.kube.merge("MembershipKey", "w35", {"spec": {"revoked": [{"keyId": "ab"}]}}, namespace="w35")
     async with operating(harness, workers=1):
         await eventually(lambda: len(order) == 5)
         harness.kube.merge("World", "w39", {"spec": {"hibernated": True}}, namespace="w39")
-        await eventually(lambda: len(order) == 30)
-    assert (order[:2], order[5]) == (["w35", "w30"], "w39")
+        harness.kube.put(manifest("Secret", "token", {}, namespace="w40"))
+        await eventually(lambda: len(order) == 31)
+    assert (order[:2], order[5:7]) == (["w35", "w30"], ["w40", "w39"])
 
 
 async def test_worlds_whose_nodes_hang_do_not_delay_the_others(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -72,7 +72,7 @@ async def test_the_polls_continue_after_the_lease_of_the_namespace_was_deleted()
     async with operating(harness) as operator:
         await reconciled(operator)
         harness.kube.remove("Lease", LEASE)
-        await asyncio.sleep(20)
+        await asyncio.sleep(30)
         assert (len(operator.outcomes), operator.poller.polls > 0) == (1, True)
 
 

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from agentworld_core.errors import Busy
-from agentworld_operator.queue import Priority, Reconcile, WorkQueue
+from agentworld_operator.queue import YIELD_SECONDS, Priority, Reconcile, WorkQueue
 from tests.waiting import eventually
 
 
@@ -216,3 +216,20 @@ async def test_urgent_key_goes_first_but_a_long_wait_makes_up_for_any_priority()
     with working(queue, reconcile, workers=1):
         await until(lambda: queue.done == 6)
     assert seen == ["starving", "REVOCATION", "EDIT", "CHANGE", "TIMER", "RESYNC"]
+
+
+async def test_a_resync_leaves_the_event_loop_to_an_edit_but_not_forever() -> None:
+    started: dict[str, float] = {}
+    clock = asyncio.get_running_loop().time
+
+    async def reconcile(key: str) -> None:
+        started[key] = clock()
+        await asyncio.sleep(100 if key == "endless edit" else 1)
+
+    queue: WorkQueue[str] = WorkQueue(clock=clock)
+    with working(queue, reconcile):
+        for edit, expected in (("edit", 1), ("endless edit", YIELD_SECONDS)):
+            queue.add("resync", priority=Priority.RESYNC)
+            queue.add(edit, priority=Priority.EDIT)
+            await asyncio.sleep(50)
+            assert started["resync"] - started[edit] == pytest.approx(expected, abs=0.1)
