@@ -115,7 +115,7 @@ class Controller:
                     group.create_task(scope.run(self._settings.relist_seconds))
                 group.create_task(self.poller.run())
         finally:
-            await self.leadership.election.release()
+            await self.leadership.release()
 
     # Callbacks of the watches, the caches and leader election
 

@@ -10,13 +10,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
+from agentworld_operator.errors import LASTING_REJECTIONS, AlreadyExists, Conflict, KubernetesError
 from agentworld_operator.kept_lease import RETRY_SECONDS, KeptLease
 
 log = logging.getLogger(__name__)
 
 UNELECTED = 0
-"""The term of an operator that may not use its Lease. Its replicas then compete for each namespace separately."""
+"""The term of an operator that may not use its Lease. It then renews the Lease of each namespace all the time."""
 
 REJECTED_RETRY_SECONDS = 60.0
 
@@ -28,6 +28,7 @@ class Election:
         self.lease = lease
         self._on_elected = on_elected
         self._is_rejected = False
+        self._rejections = 0
         self._reported_term: int | None = None
 
     @property
@@ -57,7 +58,7 @@ class Election:
         except KubernetesError as error:
             return self._record_failure(error)
         else:
-            self._is_rejected = False
+            self._is_rejected, self._rejections = False, 0
             if self.lease.is_held and self.lease.now_ms() >= deadline_ms:
                 self._reported_term = None  # the Lease was overdue during the request, and work was postponed then
             return RETRY_SECONDS
@@ -75,13 +76,13 @@ class Election:
             log.warning("failed to release Lease %s, leaving it to expire: %s", self.lease, error)
 
     def _record_failure(self, error: KubernetesError) -> float:
-        # An API server that is starting answers 403 for a moment. A new term would reconcile all Worlds again.
-        if self.lease.is_held or not error.is_rejection:
+        self._rejections = self._rejections + 1 if error.is_rejection else 0
+        if self.lease.is_held or self._rejections < LASTING_REJECTIONS:
             log.warning("failed to acquire or renew Lease %s, retrying: %s", self.lease, error)
-            return 1.0 if self.lease.is_held else RETRY_SECONDS
+            return RETRY_SECONDS / 4 if self.lease.is_held else RETRY_SECONDS / 2
         if not self._is_rejected:
             log.warning(
-                "cannot use Lease %s, so a restart or a failover takes up to a minute: %s. Allow the operator to get,"
+                "cannot use Lease %s, so each namespace costs 15 more requests a minute: %s. Allow the operator to get,"
                 " create and patch Leases in its own namespace",
                 self.lease,
                 error,
@@ -92,7 +93,7 @@ class Election:
     def _report_term(self) -> None:
         previous, term = self._reported_term, self.term
         self._reported_term = term
-        if term is None and previous is not None:
+        if term is None and previous not in (None, UNELECTED):
             log.warning("lost the Lease %s, and making no changes until it is acquired again", self.lease)
         if term is not None and term != previous:
             if term != UNELECTED:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from agentworld_core.errors import AgentWorldError
 
+LASTING_REJECTIONS = 3
+"""The number of rejections in a row that show a missing permission. An API server that is starting answers 403 too."""
+
 
 class KubernetesError(AgentWorldError):
     """A request to the API server failed. ``status`` is the HTTP status code, or 0 if there was no response."""

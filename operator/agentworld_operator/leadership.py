@@ -10,6 +10,8 @@ namespace costs no requests. In between, the Lease expires but keeps its holder,
   with a renewal. Without this question, two installations would take turns, and undo each other's work.
 - The next leader of the same installation takes over at once, because the ``election`` has stopped its predecessor.
 - Release 0.2.0 takes over an expired Lease without asking. That is safe too, and this operator then stands by.
+
+An operator whose roles allow no election renews all its Leases, as 0.2.0 does.
 """
 
 from __future__ import annotations
@@ -207,6 +209,12 @@ class Leadership:
             group.create_task(self.election.run())
             await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
+    async def release(self) -> None:
+        """Release the Lease that the next operator would have to wait for: the election's, or else each namespace's."""
+        if self.election.term == UNELECTED:
+            await asyncio.gather(*map(self._release, [*self._claims.values()]))
+        await self.election.release()
+
     async def sync_lease(self, namespace: str) -> float | None:
         """Run one round for a namespace. Return the delay in seconds until the next one, or None if none is needed."""
         claim = self._claims.get(namespace)
@@ -249,8 +257,8 @@ class Leadership:
                 if self.term(namespace) not in (None, previous_term):
                     self._listener.on_leading(namespace)
                 await self._check_other_operator(claim)
-        has_work = claim.namespace_deleted or claim.writers or claim.lease.annotation(CONTENDER)
-        return RETRY_SECONDS if has_work or self.term(namespace) is None else None
+        is_settled = self.term(namespace) is not None and not claim.namespace_deleted
+        return None if is_settled and not _needs_renewal(claim, election_term) else RETRY_SECONDS
 
     def _check_elected(self, term: int) -> None:
         if self.election.term != term:
@@ -266,20 +274,17 @@ class Leadership:
             log.warning("lost the Lease %s, which now has the holder %s", lease, lease.holder or "none")
             claim.term = None
         claim.namespace_deleted = claim.namespace_deleted and lease.live is None
-        is_asked = bool(lease.annotation(CONTENDER))
         is_claimed = claim.term is not None and claim.term.election == election_term
-        # After a failure, only a renewal shows that the Lease works again. A policy may allow reads and refuse writes.
-        has_failed = claim.failing_since_ms is not None
-        if is_claimed and not (claim.writers or is_asked or has_failed):
+        if is_claimed and not _needs_renewal(claim, election_term):
             return
-        election = "" if election_term == UNELECTED else str(self.election.lease)
+        election = None if election_term == UNELECTED else str(self.election.lease)
         if lease.holder not in ("", self._identity) and lease.annotation(RENEWS_ON_DEMAND) == lease.holder:
-            if election and lease.annotation(ELECTION) == election:
+            if lease.annotation(ELECTION) == election:
                 lease.regard_as_released()
-            elif not is_asked:
+            elif not lease.annotation(CONTENDER):
                 await self._ask_holder(claim)
                 return
-        await self._acquire(claim, election_term, {RENEWS_ON_DEMAND: self._identity, ELECTION: election or None})
+        await self._acquire(claim, election_term, {RENEWS_ON_DEMAND: election and self._identity, ELECTION: election})
 
     async def _ask_holder(self, claim: _Claim) -> None:
         """Ask the holder of another installation to renew its Lease, at most once in each Lease duration."""
@@ -308,7 +313,7 @@ class Leadership:
             claim.term, claim.namespace_deleted = term, False
 
     async def _release(self, claim: _Claim) -> None:
-        """Give up a namespace without Worlds."""
+        """Give up a namespace."""
         lease, namespace = claim.lease, claim.lease.namespace
         was_claimed, claim.term = claim.term is not None, None
         if was_claimed:
@@ -354,6 +359,12 @@ class Leadership:
         if now >= due_ms:
             claim.failure_reported_ms = now
             await self._listener.report_lease_failure(claim.lease.namespace, error)
+
+
+def _needs_renewal(claim: _Claim, election_term: int) -> bool:
+    # After a failure, only a renewal shows that the Lease works again. A policy may allow reads and refuse writes.
+    has_failed = claim.failing_since_ms is not None
+    return bool(claim.writers or claim.lease.annotation(CONTENDER) or has_failed or election_term == UNELECTED)
 
 
 def _is_newer(version: int, lease: KeptLease) -> bool:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 import signal
 from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import TestServer
 
+from agentworld_control.operator_lease import LEASE
 from agentworld_operator.cache.references import REFERENCED_KINDS
 from agentworld_operator.kube import CHILD_KINDS, OWN_KINDS
 from tests import waiting
+from tests.bench import release_peer
 from tests.kube_server import KubeServer, NodeServer, network, operator
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.fake_kube import FakeKube
@@ -96,3 +99,38 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
                 assert await asyncio.wait_for(two.wait(), PATIENCE) == 0
                 raise_generation(4)
                 await eventually(lambda: is_active(4), what="the first one leading again")
+
+
+@pytest.mark.slow
+async def test_the_last_release_and_this_operator_take_turns_in_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
+    release = release_peer.prepare_operator()
+    old_code = {"PYTHONPATH": f"{release}/node:{release}/operator"}
+    api, writers = KubeServer(FakeKube()), []
+    api.on_write = lambda who, what: None if what.startswith("Lease") else writers.append(who)
+    api.kube.put(manifest("World", "aurora", {"paused": True}))
+
+    async def edit_and_wait(replicas: int) -> None:
+        generation = api.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": replicas}}})["metadata"][
+            "generation"
+        ]
+        await eventually(
+            lambda: api.kube.read("World", "aurora").get("status", {}).get("observedGeneration") == generation
+        )
+
+    def holder() -> str:
+        return api.kube.read("Lease", LEASE)["spec"]["holderIdentity"]
+
+    async with TestServer(api.app()) as server:
+        url = str(server.make_url(""))
+        async with operator(url, tmp_path, name="aw-1-old", **old_code) as old:
+            await edit_and_wait(1)
+            async with operator(url, tmp_path, name="aw-2-new"):
+                await eventually(lambda: "acquired the Lease" in (tmp_path / "aw-2-new.log").read_text())
+                await edit_and_wait(2)
+                old.send_signal(signal.SIGTERM)
+                assert await asyncio.wait_for(old.wait(), PATIENCE) == 0
+                await edit_and_wait(3)
+                async with operator(url, tmp_path, name="aw-1-back", **old_code):
+                    await eventually(lambda: holder().endswith("back"), what="the takeover of the quiet namespace")
+                    await edit_and_wait(4)
+    assert [who for who, _ in itertools.groupby(writers)] == ["aw-1-old", "aw-2-new", "aw-1-back"]

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from agentworld_core.backoff import Backoff
 from agentworld_core.errors import AgentWorldError
-from agentworld_operator.errors import KubernetesError, describe_error
+from agentworld_operator.errors import LASTING_REJECTIONS, KubernetesError, describe_error
 from agentworld_operator.kube import OPTIONAL_KINDS, ApiClient, Query
 from agentworld_operator.resources.objects import Object
 
@@ -52,7 +52,8 @@ class Informer:
         self._on_attempt = on_attempt
         self._version = ""
         self._failing_since: float | None = None
-        self._backoff = Backoff(initial=1.0, maximum=30.0)
+        self._backoff = Backoff(initial=1.0, maximum=8.0)
+        self._rejections = 0
         self.was_attempted = False
         self.is_synced = False
         """Whether the cache has all objects, and may be read in place of the API server."""
@@ -69,8 +70,7 @@ class Informer:
             except Exception as error:  # noqa: BLE001 - an informer must continue after any error
                 await asyncio.sleep(self._record_failure(error))
             else:
-                self._failing_since = None
-                self._backoff.reset()
+                self._record_success()
                 await asyncio.sleep(self._backoff.delay)  # a proxy may end each watch at once
 
     async def _list(self) -> None:
@@ -91,32 +91,43 @@ class Informer:
         seconds = random.randint(RESYNC_SECONDS // 2, RESYNC_SECONDS * 3 // 2)  # noqa: S311 - jitter
         resync_at = clock() + seconds
         async for event, obj in self._kube.watch(self._query, self._version, seconds=seconds):
-            self._failing_since = None
-            self._backoff.reset()
+            self._record_success()
             if event != "BOOKMARK":
                 self._on_event(self._query.kind, event, obj)
             self._version = obj["metadata"]["resourceVersion"]
         if clock() >= resync_at - 1 and not self._query.metadata_only:
             self._version = ""
 
+    def _record_success(self) -> None:
+        self._failing_since, self._rejections = None, 0
+        self._backoff.reset()
+
     def _record_failure(self, error: Exception) -> float:
         """Handle a failed list or watch, and return the delay in seconds until the next attempt."""
-        now, delay = asyncio.get_running_loop().time(), self._backoff.delay
-        self._backoff.increase()
+        status = error.status if isinstance(error, KubernetesError) else None
+        if status == 410:
+            # The API server has discarded the events since our version, as it does when it restarts.
+            self._version = ""
+            return random.uniform(0.1, 1.0)  # noqa: S311 - jitter
+        now = asyncio.get_running_loop().time()
         is_rejection = isinstance(error, KubernetesError) and error.is_rejection
-        is_expired = isinstance(error, KubernetesError) and error.status == 410
-        is_optional = is_rejection and not is_expired and self._query.kind in OPTIONAL_KINDS
+        is_optional = is_rejection and self._query.kind in OPTIONAL_KINDS
+        self._rejections = self._rejections + 1 if is_rejection else 0
         if self._failing_since is None:
             self._failing_since = now
-            level = logging.DEBUG if is_expired or is_optional else logging.WARNING
-            is_internal = not isinstance(error, AgentWorldError)
+            level, is_internal = (
+                logging.DEBUG if is_optional else logging.WARNING,
+                not isinstance(error, AgentWorldError),
+            )
             log.log(level, "failed to watch %s, retrying: %s", self._query, describe_error(error), exc_info=is_internal)
-        if is_optional:
+        is_denied = self._rejections >= LASTING_REJECTIONS
+        if is_denied and is_optional:
             # The roles of release 0.2.0 allow listing routes, but not watching them.
             self._version, self.is_synced = "", self.rejection is None
             return UNAVAILABLE_RETRY_SECONDS
-        if is_expired:
-            self._version = ""
-        elif is_rejection or now - self._failing_since >= OUTAGE_SECONDS:
+        # Without the cache, each reconcile would send further requests to an API server that is asking for fewer.
+        if is_denied or (now - self._failing_since >= OUTAGE_SECONDS and status != 429):
             self._version, self.is_synced = "", False
+        delay = self._backoff.delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter
+        self._backoff.increase()
         return delay

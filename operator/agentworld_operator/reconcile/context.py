@@ -74,7 +74,11 @@ class StatusThrottle:
         others = [resource for resource in waiting if uid_of(resource) != last_uid]
         return min(
             others or waiting,
-            key=lambda resource: (resource["kind"] != "World", self._written_at_ms.get(uid_of(resource), 0)),
+            key=lambda resource: (
+                resource["kind"] != "World",
+                self._written_at_ms.get(uid_of(resource), 0),
+                (resource.get("status") or {}).get("lastSeenTime", ""),  # after a restart, only the status knows
+            ),
         )
 
     def record_write(self, stored: Object, *, now_ms: int) -> None:

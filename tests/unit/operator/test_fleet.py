@@ -214,3 +214,26 @@ async def test_worlds_whose_nodes_hang_do_not_delay_the_others(monkeypatch: pyte
             harness.kube.merge("World", f"w{number}", {"spec": {"hibernated": True}}, namespace=f"w{number}")
         await asyncio.sleep(0.1)
         assert finished == ["w99"], "nodes that are known to hang occupy no worker at all"
+
+
+async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_server() -> None:
+    harness = await running(1, gateway={"ingress": {"host": "world.example.com"}})
+    watch, loop, answered = harness.kube.watch, asyncio.get_running_loop(), Counter()
+    back_at = loop.time() + 45
+
+    async def watch_restarting_server(query: Any, *arguments: Any, **options: Any) -> Any:
+        if options["seconds"] is not None:
+            if loop.time() < back_at:
+                raise KubernetesError("connection refused", status=0)
+            answered[query] += 1
+            if answered[query] <= 2:
+                raise KubernetesError("the server is starting", status=403 if answered[query] == 1 else 410)
+        async for event in watch(query, *arguments, **options):
+            yield event
+
+    harness.kube.watch = watch_restarting_server
+    async with operating(harness):
+        await asyncio.sleep(45 + 22)
+        harness.kube.remove("Role", "aurora-0")
+        harness.kube.remove("Ingress", "aurora-gateway")
+        await eventually(lambda: harness.kube.names("Role") and harness.kube.names("Ingress"), seconds=1)

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_control.operator_lease import LEASE
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_operator.errors import KubernetesError, NotLeading
+from agentworld_operator.errors import LASTING_REJECTIONS, KubernetesError, NotLeading
 from agentworld_operator.kept_lease import RETRY_SECONDS, KeptLease
 from agentworld_operator.leadership import Leadership
 from agentworld_operator.queue import Priority
@@ -170,14 +170,17 @@ async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help() ->
     assert not await new.prepare_write(), "although its watch has not told it"
 
 
-async def test_replicas_without_permission_for_their_election_compete_for_the_namespace() -> None:
+async def test_replicas_without_permission_for_their_election_keep_the_lease_of_the_namespace_renewed() -> None:
     kube, clock, one, standby = operators("aw-1-a", "aw-1-b")
     kube.forbidden = [f"create Lease {one.leadership.election.lease.name}"]
+    for _ in range(LASTING_REJECTIONS - 1):
+        assert (await one.turn(), await standby.turn()) == (False, False), "the API server may be starting"
     for _ in range(20):
-        assert (await one.turn(), await standby.turn()) == (True, False)
+        assert (await one.turn(), await standby.turn(), one.may_write) == (True, False, True)
         clock.now += RETRY_SECONDS
-    assert await seconds_until_it_leads(standby, clock) <= 44
-    assert standby.others == []
+    assert not kube.read("Lease", LEASE)["metadata"].get("annotations"), "the kubectl plugin must judge this Lease"
+    await one.leadership.release()
+    assert (await standby.turn(), standby.others) == (True, [])
 
 
 @pytest.mark.parametrize("seed", few_of(range(20)))

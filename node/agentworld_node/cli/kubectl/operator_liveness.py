@@ -28,12 +28,10 @@ POLL_SECONDS = 1.0
 def missing_operator_warning(kubectl: Kubectl) -> str:
     """Return a warning that no operator is running in the namespace, with the time and how to investigate.
 
-    Returns an empty string if an operator is running, or if no Lease that the user may read can tell.
+    Returns an empty string if an operator is running, or if the user is not allowed to read its Leases.
     """
     try:
         location = _find_renewed_lease(kubectl)
-        if location is None:
-            return ""
         lease = _read_lease(*location).get("spec") or {}
         if _is_renewed(*location, lease):
             return ""
@@ -47,8 +45,8 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
     )
 
 
-def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str] | None:
-    """Return the namespace and the name of the Lease that the namespace's operator renews all the time, if it has one.
+def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str]:
+    """Return the namespace and the name of the Lease that the namespace's operator renews.
 
     Release 0.2.0 renews the Lease in the World's namespace. Later operators name another Lease in its annotations.
     """
@@ -57,10 +55,13 @@ def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str] | None:
         claim.get("metadata", {}).get("annotations") or {},
         claim.get("spec", {}).get("holderIdentity"),
     )
-    if not holder or annotations.get(RENEWS_ON_DEMAND) != holder:
-        return kubectl, LEASE
     namespace, _, name = annotations.get(ELECTION, "").partition("/")
-    return (dataclasses.replace(kubectl, namespace=namespace), name) if name else None
+    if holder and name and annotations.get(RENEWS_ON_DEMAND) == holder:
+        election = dataclasses.replace(kubectl, namespace=namespace), name
+        # A new leader claims each of its namespaces. If it has not claimed this one, it may not watch it any more.
+        if _read_lease(*election).get("spec", {}).get("holderIdentity") in (holder, "", None):
+            return election
+    return kubectl, LEASE
 
 
 def _read_lease(kubectl: Kubectl, name: str) -> dict[str, Any]:

@@ -209,7 +209,8 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
 
 
 @pytest.mark.parametrize(
-    ("holder", "leader", "is_live"), [("new", "new", True), ("new", "", False), ("old", "new", False)]
+    ("holder", "leader", "is_live"),
+    [("new", "new", True), ("new", "", False), ("new", "next", False), ("old", "new", False)],
 )
 def test_operator_that_renews_on_demand_is_judged_by_the_lease_of_its_election(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, holder: str, leader: str, is_live: bool
