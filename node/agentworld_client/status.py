@@ -8,7 +8,6 @@ field's default, and texts and lists are truncated, because the node may be old 
 from __future__ import annotations
 
 import dataclasses
-import functools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -38,6 +37,7 @@ _MAX_NAME_LENGTH, _MAX_SENTENCE_LENGTH = 256, 1024
 _VERDICT_STATE = re.compile(r"[A-Z][A-Za-z0-9]{0,63}")
 
 _T = TypeVar("_T")
+_PARSERS: dict[object, Callable[[object], Any]] = {}
 
 
 def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool = False) -> _T:
@@ -49,15 +49,17 @@ def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool
     return dataclasses.field(default=parse(None), metadata={"read": parse, "place": path, "nullable": nullable})
 
 
-@functools.cache
 def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
     """Return a parser for a dataclass whose fields are declared with ``_json_field``."""
+    if kind in _PARSERS:
+        return _PARSERS[kind]
     fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
     readers = [(field.name, field.metadata["read"], _path_of(field).split(".")) for field in fields]
 
     def read(value: object) -> _T:
         return kind(**{name: parse(_value_at(value, *path)) for name, parse, path in readers})
 
+    _PARSERS[kind] = read
     return read
 
 

@@ -103,7 +103,10 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
 
 @pytest.mark.slow
 async def test_the_last_release_and_this_operator_take_turns_in_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
-    release = release_peer.prepare_operator()
+    try:
+        release = release_peer.prepare_operator()
+    except FileNotFoundError as error:
+        pytest.skip(str(error))
     old_code = {"PYTHONPATH": f"{release}/node:{release}/operator"}
     api, writers = KubeServer(FakeKube()), []
     api.on_write = lambda who, what: None if what.startswith("Lease") else writers.append(who)

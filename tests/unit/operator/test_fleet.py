@@ -136,6 +136,7 @@ async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_heal
             await eventually(lambda: harness.world["validators"]["ready"] == 3, seconds=21, pause=1)
 
 
+@pytest.mark.slow
 async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -> None:
     harness = await running(4)
     harness.nodes.commit(9)
