@@ -69,8 +69,12 @@ async def test_the_keys_of_the_cluster_follow_a_rollover_and_outlast_an_outage_a
     await harness.once()
     assert ("old" in policy_of(harness).players.issuer_keys, len(reads)) == (True, 2)
 
+    await harness.settle()
+    harness.now_ms += REFRESH_INTERVAL_MS
+    assert not await harness.needs_reconcile(), "a poll has read the same keys"
     serve_issuer(harness, "new")
     harness.now_ms += REFRESH_INTERVAL_MS
+    assert await harness.needs_reconcile()
     await harness.once()
     players = policy_of(harness).players
     assert "new" in players.issuer_keys
