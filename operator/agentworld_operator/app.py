@@ -67,6 +67,8 @@ def _tune_process() -> None:
     raise_open_file_limit()
     # asyncio allocates a buffer of this size, by default 256 KiB, for each TLS connection. Each watch has one.
     asyncio.sslproto.SSLProtocol.max_size = 16 * 1024
+    # The event loop needs the interpreter lock after each read and write, and by default waits 5 ms for kopf's thread.
+    sys.setswitchinterval(0.0005)
     # Each full collection visits the memory of all Worlds, and a reconcile leaves few reference cycles.
     gc.freeze()
     gc.set_threshold(20_000, 10, 20)

@@ -85,6 +85,7 @@ class Controller:
             objects=ObjectCache(self._on_change),
             references=ReferenceCache(self._on_change),
             lists=asyncio.Semaphore(MAX_LISTS),
+            is_editing=lambda: self.queue.is_editing,
             has_listed=asyncio.Event(),
             restart_watches=asyncio.Event(),
         )

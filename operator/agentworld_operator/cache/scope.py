@@ -1,9 +1,10 @@
 """Fill the caches for one watched namespace, or for the whole cluster.
 
 The custom resources are listed every few minutes, and kopf delivers their events in between. The list is needed because
-kopf reports neither the end of its own list, nor the deletions that it has missed while it was disconnected.
+kopf reports neither the end of its own list, nor the deletions that it has missed while it was disconnected. After a
+start, kopf needs seconds to work through a long list. A watch of our own covers that time, so that no revocation waits.
 
-All other kinds have an informer. The informers start with the first custom resource, so that an empty namespace costs
+All other kinds have an informer. The informers start once a custom resource is known, so that an empty namespace costs
 no connections for them.
 """
 
@@ -27,6 +28,7 @@ from agentworld_operator.kube import (
     CHILD_KINDS,
     OPTIONAL_KINDS,
     OWN_KINDS,
+    PAGE_SIZE,
     PROPOSAL_KINDS,
     REQUIRED_KINDS,
     ApiClient,
@@ -40,12 +42,22 @@ log = logging.getLogger(__name__)
 
 LIST_RETRY_SECONDS = 5.0
 
+START_WATCH_SECONDS = 90
+"""How long after the first list a kind with many resources is also watched without kopf."""
+
+YIELD_PAUSES, YIELD_PAUSE_SECONDS = 40, 0.05
+"""While an edit is in progress, a list waits for up to this many pauses before it requests its next page."""
+
 MAX_LISTS = 4
 """The number of lists in progress across all scopes. It limits the memory and the API load at a start."""
 
 
 class ScopeListener(Protocol):
     """The callbacks through which a scope reports its state."""
+
+    def on_event(self, kind: str, event: str, obj: Object) -> None:
+        """Handle a watch event of a custom resource."""
+        ...
 
     def on_synced(self, scope: Scope) -> None:
         """Start the reconciles that have waited for the first lists."""
@@ -73,6 +85,8 @@ class Caches:
     references: ReferenceCache
     lists: asyncio.Semaphore
     """Limits the number of lists in progress."""
+    is_editing: Callable[[], bool]
+    """Returns whether the reconcile of an edit is in progress."""
     has_listed: asyncio.Event
     """Set once any scope has listed the custom resources."""
     restart_watches: asyncio.Event
@@ -96,6 +110,7 @@ class Scope:
         self._children: dict[str, Informer] = {}
         self._referenced: dict[str, Informer] = {}
         self._tasks: list[asyncio.Task[None]] = []
+        self._is_used = False
 
     def __str__(self) -> str:
         return describe_scope(self.namespace)
@@ -154,6 +169,8 @@ class Scope:
             self._caches.restart_watches.set()
         self.kinds = (*REQUIRED_KINDS, *optional)
         self._caches.has_listed.set()
+        if self._is_used:
+            self.start_informers()
         self._report_if_synced()
 
     def on_event(self, kind: str, event: str, obj: Object) -> None:
@@ -168,8 +185,12 @@ class Scope:
             self._caches.objects.put(kind, obj, is_listed=not event)
 
     def start_informers(self) -> None:
-        """Start listing and watching the kinds that Worlds use, unless that has begun."""
-        if self._tasks:
+        """Start listing and watching the kinds that Worlds use, unless that has begun.
+
+        The first list of the custom resources goes before, because it finds the edits that are waiting.
+        """
+        self._is_used = True
+        if self._children or not self.kinds:
             return
         kube, namespace = self._caches.kube, self.namespace
 
@@ -185,7 +206,7 @@ class Scope:
             kind: create(Query(kind, namespace, WORLD_LABEL), self._list, self.on_event) for kind in CHILD_KINDS
         }
         informers = (leases, *self._referenced.values(), *self._children.values())
-        self._tasks = [asyncio.create_task(informer.run(), name="informer") for informer in informers]
+        self._tasks += [asyncio.create_task(informer.run(), name="informer") for informer in informers]
 
     async def stop_informers(self) -> None:
         """Stop the informers, and wait until their connections are closed."""
@@ -209,13 +230,30 @@ class Scope:
                 if versions is not None:
                     versions |= {uid_of(obj): version_of(obj) for obj in page.items}
                 version = page.version
+                await self._yield_to_edits()
         cache.drop_unlisted(query.kind, self.namespace, listed, mark=mark)
         return version
 
+    async def _yield_to_edits(self) -> None:
+        """Leave the event loop to an edit for a moment. Parsing a page would delay each of its requests."""
+        for _ in range(YIELD_PAUSES):
+            if not (self.kinds and self._caches.is_editing()):
+                return
+            await asyncio.sleep(YIELD_PAUSE_SECONDS)
+
+    async def _watch_during_start(self, query: Query, version: str) -> None:
+        try:
+            async for event, obj in self._caches.kube.watch(query, version, seconds=START_WATCH_SECONDS):
+                if event != "BOOKMARK":
+                    self._listener.on_event(query.kind, event, obj)
+        except KubernetesError as error:
+            log.info("the first watch of %s has failed, so edits wait for kopf's: %s", query, error)
+
     async def _list_resources(self, kind: str, *, checks_watch: bool) -> None:
+        query = Query(kind, self.namespace)
         versions: dict[str, int] = {}
         try:
-            await self._list(Query(kind, self.namespace), versions)
+            version = await self._list(query, versions)
         except KubernetesError as error:
             # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
             if kind == "World" and error.status in (403, 404):
@@ -223,6 +261,8 @@ class Scope:
             raise
         if checks_watch:
             self.missed.check(kind, versions)
+        if checks_watch and not self.kinds and len(versions) >= PAGE_SIZE:
+            self._tasks.append(asyncio.create_task(self._watch_during_start(query, version), name="first watch"))
 
     async def _list_optional(self, kind: str, *, checks_watch: bool) -> bool:
         """List the WorldModules or AgentKeys, and return whether the cache has them.
@@ -247,7 +287,7 @@ class Scope:
 
     async def _abandon(self) -> None:
         """Drop the objects and stop the informers of this scope, until it can be listed again."""
-        self.kinds = ()
+        self.kinds, self._is_used = (), False
         for kind in OWN_KINDS:
             self.missed.check(kind, {})
         await self.stop_informers()

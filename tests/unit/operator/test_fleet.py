@@ -11,6 +11,7 @@ import pytest
 
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_operator import controller
+from agentworld_operator.cache import scope
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan.pod_state import PodState
@@ -238,3 +239,24 @@ async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_
         harness.kube.remove("Role", "aurora-0")
         harness.kube.remove("Ingress", "aurora-gateway")
         await eventually(lambda: harness.kube.names("Role") and harness.kube.names("Ingress"), seconds=1)
+
+
+async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_kopf(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness, order = Harness(), []
+
+    async def reconcile_world(_context: Any, _namespace: str, name: str) -> Outcome:
+        order.append(name)
+        await asyncio.sleep(1)
+        return Outcome()
+
+    monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
+    monkeypatch.setattr(scope, "PAGE_SIZE", 10)
+    for number in range(10, 30):
+        put_observed(harness, "MembershipKey", f"w{number}", {"world": f"w{number}"})
+    async with operating(harness, workers=1, delivers=lambda: False):
+        await eventually(lambda: order)
+        harness.kube.merge("MembershipKey", "w29", {"spec": {"revoked": [{"keyId": "ab"}]}}, namespace="w29")
+        await eventually(lambda: len(order) == 2)
+    assert order[1] == "w29"
