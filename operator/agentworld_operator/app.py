@@ -53,7 +53,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # kopf warns that it cannot handle signals outside the main thread. We handle them ourselves.
     logging.getLogger("kopf._core.reactor.running").setLevel(logging.ERROR)
-    _tune_process()
     command = _check if options.command == "check" else _run
     try:
         sys.exit(asyncio.run(_run_until_signal(command(settings))))
@@ -192,6 +191,7 @@ def _explain_list_error(error: KubernetesError) -> str:
 
 async def _run(settings: Settings) -> int:
     """Connect to the API server and run the operator until cancelled."""
+    _tune_process()
     kube = await connect()
     try:
         # With a shared limit, one World's unreachable nodes could take all connections, and the nodes of other Worlds

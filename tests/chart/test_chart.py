@@ -25,6 +25,7 @@ def test_chart_passes_strict_lint(helm: Helm, values: str) -> None:
 
 @pytest.mark.parametrize("values", VALUES)
 @pytest.mark.parametrize("version", [OLDEST, "1.37.0"])
+@pytest.mark.slow
 def test_every_object_matches_its_kubernetes_schema(render: Render, values: str, version: str) -> None:
     for manifest in render(values):
         if manifest["apiVersion"] != FOREIGN:

@@ -212,6 +212,7 @@ def test_step_beyond_the_limits_of_a_block_is_verified(world):
     assert world.verify().height > world.height == 2
 
 
+@pytest.mark.slow
 def test_agent_with_more_kinds_than_counters_draws_as_in_the_kernel(world):
     ada = world.agent("ada")
     world.step([ada.action(f"shop.roll.k{number}") for number in [*range(MAX_COUNTERS + 2), 0, MAX_COUNTERS]])

@@ -54,6 +54,7 @@ def test_a_step_reports_a_mistyped_kind_of_action(world):
     assert strict.height == 0
 
 
+@pytest.mark.slow
 def test_a_step_takes_a_single_action_and_explains_other_values(world):
     ada = world.agent("ada")
     assert [receipt.ok for receipt in world.step(ada.action("clinic.dose"))] == [True]

@@ -226,6 +226,7 @@ def test_failed_rule_refuses_the_action_and_reports_its_location(tmp_path, nativ
 
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda world: pickle.loads(pickle.dumps(world))])
+@pytest.mark.slow
 def test_copied_world_is_independent_and_reaches_the_same_state(tmp_path, native, copied):
     (tmp_path / "lake.py").write_text(CORRECTED)
     world = World(tmp_path / "lake.py", native=native, seed=7)

@@ -220,6 +220,7 @@ def test_a_kind_whose_scan_was_stale_is_not_speculated_again_in_the_step(queue_w
     assert len(runs) == 1
 
 
+@pytest.mark.slow
 def test_a_step_frees_its_draft_without_the_garbage_collector(queue_world):
     def count_drafts():
         return sum(type(item) is StateDraft for item in gc.get_objects())

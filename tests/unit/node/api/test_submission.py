@@ -89,6 +89,7 @@ class TestAccess:
     @pytest.mark.usefixtures("no_periodic_check")
     @pytest.mark.parametrize("moment", ["before", "in the queue", "in a pause"])
     @pytest.mark.parametrize("cause", ["revocation", "lower role", "expiry", "ticket expiry", "new ticket key"])
+    @pytest.mark.slow
     async def test_a_client_that_loses_its_right_submits_nothing_more(self, gate, monkeypatch, cause, moment):
         has_ticket, expires_at = "ticket" in cause, now_ms() + 3_600_000
         await gate.start(players=WITH_TICKETS if has_ticket else None)

@@ -160,6 +160,7 @@ def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data: 
         pass
 
 
+@pytest.mark.quick  # The first strategy for texts builds Hypothesis's table of Unicode characters.
 @given(st.text(max_size=100), st.binary(max_size=1000))
 def test_request_round_trip(protocol: str, payload: bytes) -> None:
     assert parse_request(encode_request(protocol, payload)) == (protocol, payload)
