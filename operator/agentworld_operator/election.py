@@ -82,8 +82,8 @@ class Election:
             return RETRY_SECONDS / 4 if self.lease.is_held else RETRY_SECONDS / 2
         if not self._is_rejected:
             log.warning(
-                "cannot use Lease %s, so each namespace costs 15 more requests a minute: %s. Allow the operator to read,"
-                " create and change Leases in its own namespace",
+                "cannot use Lease %s, so each namespace costs 15 more requests a minute: %s. Allow the operator to"
+                " read, create and change Leases in its own namespace",
                 self.lease,
                 error,
             )
