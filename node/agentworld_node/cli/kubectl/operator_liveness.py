@@ -31,9 +31,8 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
     Returns an empty string if an operator is running, or if the user is not allowed to read its Leases.
     """
     try:
-        location = _find_renewed_lease(kubectl)
-        lease = _read_lease(*location).get("spec") or {}
-        if _is_renewed(*location, lease):
+        lease_kubectl, name, lease = _find_renewed_lease(kubectl)
+        if _is_renewed(lease_kubectl, name, lease):
             return ""
     except Unauthorized:
         return ""
@@ -45,23 +44,23 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
     )
 
 
-def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str]:
-    """Return the namespace and the name of the Lease that the namespace's operator renews.
+def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str, dict[str, Any]]:
+    """Return the namespace, the name and the spec of the Lease that the namespace's operator renews.
 
     Release 0.2.0 renews the Lease in the World's namespace. Later operators name another Lease in its annotations.
     """
     claim = _read_lease(kubectl, LEASE)
-    annotations, holder = (
-        claim.get("metadata", {}).get("annotations") or {},
-        claim.get("spec", {}).get("holderIdentity"),
-    )
+    annotations = claim.get("metadata", {}).get("annotations") or {}
+    claim_spec = claim.get("spec") or {}
+    holder = claim_spec.get("holderIdentity")
     namespace, _, name = annotations.get(ELECTION, "").partition("/")
     if holder and name and annotations.get(RENEWS_ON_DEMAND) == holder:
-        election = dataclasses.replace(kubectl, namespace=namespace), name
+        operator_kubectl = dataclasses.replace(kubectl, namespace=namespace)
+        election_spec = _read_lease(operator_kubectl, name).get("spec") or {}
         # A new leader claims each of its namespaces. If it has not claimed this one, it may not watch it any more.
-        if _read_lease(*election).get("spec", {}).get("holderIdentity") in (holder, "", None):
-            return election
-    return kubectl, LEASE
+        if election_spec.get("holderIdentity") in (holder, "", None):
+            return operator_kubectl, name, election_spec
+    return kubectl, LEASE, claim_spec
 
 
 def _read_lease(kubectl: Kubectl, name: str) -> dict[str, Any]:
