@@ -22,10 +22,10 @@ from collections.abc import Iterable
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import handoff_secret_name
-from agentworld_core.codec import decode, encode
+from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.hashing import content_id
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import World
 from agentworld_core.membership.directory import missing_voters
 from agentworld_core.messages import Directory, Genesis
@@ -177,7 +177,7 @@ async def _adopt_if_usable(scope: WorldScope, objects: list[Object], *, is_reque
     if world.spec.join is None and not _has_volumes(objects) and (reached or is_requested):
         if world.spec.restore is None:
             return _blocked(_NO_VOLUMES)
-        height = await read_bucket_height(scope, content_id(encode(read_genesis(config_map))))
+        height = await read_bucket_height(scope, genesis_hash(read_genesis(config_map)))
         if not height:
             return AdoptionResult(blocker=(reasons.FORMER_WORLD, _NO_VOLUMES), retry_seconds=BUCKET_RETRY_SECONDS)
         # The recorded height makes the nodes download the blocks from the bucket instead of committing new ones.
@@ -237,12 +237,12 @@ def _explain_contradiction(scope: WorldScope, config_map: Object, genesis: Genes
     """Return a message if the World's spec describes another world than the retained genesis, or else ``""``."""
     world = scope.world
     retained = f"the objects of a deleted World {world.name} still exist"
-    genesis_hash = content_id(encode(genesis))
-    if declared_hash(world) not in ("", genesis_hash):
+    retained_hash = genesis_hash(genesis)
+    if declared_hash(world) not in ("", retained_hash):
         is_restore = world.spec.restore is not None and world.spec.restore.genesis_hash
         field = "spec.restore.genesisHash" if is_restore else "spec.join.genesisHash"
         return (
-            f"{retained}, and belong to the world {genesis_hash} instead of the declared one. To resume that world,"
+            f"{retained}, and belong to the world {retained_hash} instead of the declared one. To resume that world,"
             f" correct {field}. Otherwise, use another namespace. {_DELETION_GUIDE}"
         )
     if not is_requested and lacks_declared_rollback(world, config_map):

@@ -17,7 +17,7 @@ from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_na
 from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.hashing import content_id
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.manifests.world_spec import RestoreSpec
@@ -125,8 +125,8 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
             " the restored world, apply the output of `agentworld restore --manifests` in another namespace"
         )
         return AdoptionResult(ignored=f"Secret {name_of(secret)} {message}")
-    if declared_hash(world) not in ("", genesis_hash := content_id(encode(handoff.genesis))):
-        cause = f"it belongs to the world {genesis_hash}; correct the genesisHash in the World's spec"
+    if declared_hash(world) not in ("", handoff_hash := genesis_hash(handoff.genesis)):
+        cause = f"it belongs to the world {handoff_hash}; correct the genesisHash in the World's spec"
         return _reject_handoff(world.name, cause)
     if handoff.genesis.world_id != world.spec.world_id:
         return _reject_handoff(
@@ -175,9 +175,7 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
             blocker=(reasons.NOT_RESTORED, f"failed to create ConfigMap {genesis_config(world.name)}")
         )
     log.info("restored World %s/%s at block %d", world.metadata.namespace, world.name, handoff.height)
-    message = (
-        f"restored from the bucket at block {handoff.height}. The genesis hash is {content_id(encode(handoff.genesis))}"
-    )
+    message = f"restored from the bucket at block {handoff.height}. The genesis hash is {genesis_hash(handoff.genesis)}"
     if not declared_hash(world):
         message += ". Verify that this is the hash you expect, because spec.restore.genesisHash is not set"
     return AdoptionResult(adopted=message)
