@@ -97,7 +97,7 @@ class Controller:
         )
         self.agent_keys = GovernedQueue("AgentKey", self._reconcile_keys, runner=runner, context=context, clock=clock)
         self._known: dict[str, set[str]] = {}
-        """The names of the queued Worlds that are not known to be deleted, by namespace, whoever manages them."""
+        """The names of the queued Worlds that are not known to be deleted, by namespace, even on a standby."""
         self._postponed: dict[WorldKey, Priority] = {}
         """The Worlds whose reconcile waits for a Lease or for the cache."""
         self._managed: dict[WorldKey, ManagedWorld] = {}

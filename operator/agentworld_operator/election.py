@@ -70,8 +70,7 @@ class Election:
         if not self.lease.is_held:
             return
         try:
-            await self.lease.read()
-            await self.lease.advance(wanted=False)
+            await self.lease.release()
         except KubernetesError as error:
             log.warning("failed to release Lease %s, leaving it to expire: %s", self.lease, error)
 

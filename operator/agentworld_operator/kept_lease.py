@@ -81,6 +81,11 @@ class KeptLease:
             self.live = await self._write(decision, annotations or {})
         self.keeper.note_written(started_ms, parse_lease_record(self.live))
 
+    async def release(self) -> None:
+        """Release the Lease if this operator is still its holder."""
+        await self.read()
+        await self.advance(wanted=False)
+
     async def annotate(self, annotations: Mapping[str, str]) -> None:
         """Set annotations on the Lease of another holder. Raise Conflict if it has changed since it was read."""
         assert self.live is not None

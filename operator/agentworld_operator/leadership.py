@@ -5,7 +5,7 @@ An operator therefore changes a namespace only while it holds the Lease there. R
 renews its Leases all the time. This operator renews a Lease only while it has something to change, so that a quiet
 namespace costs no requests. In between, the Lease expires but keeps its holder, and the namespace stays *claimed*:
 
-- The holder goes on polling the nodes and publishing their heights, until its watch shows another holder.
+- The holder continues to poll the nodes and to publish their heights, until its watch shows another holder.
 - Another installation first asks whether the holder is alive, by setting an annotation on the Lease. The holder answers
   with a renewal. Without this question, two installations would take turns, and undo each other's work.
 - The next leader of the same installation takes over at once, because the ``election`` has stopped its predecessor.
@@ -318,8 +318,7 @@ class Leadership:
         was_claimed, claim.term = claim.term is not None, None
         if was_claimed:
             try:
-                await lease.read()
-                await lease.advance(wanted=False)
+                await lease.release()
             except KubernetesError as error:
                 # The namespace may have been deleted, and then retrying the release would never end.
                 log.info("failed to release Lease %s, leaving it to expire: %s", lease, error)

@@ -31,7 +31,7 @@ from tests.bench.report import ROOT
 from tests.bench.stand_in_nodes import WORLD
 from tests.waiting import wait_until
 
-# The helpers of the chart's tests import from these directories, which only pytest adds by itself.
+# The helpers of the chart's tests import from these directories, which are on the path only under pytest.
 sys.path.extend([str(ROOT / "hack"), str(ROOT / "hack/cluster")])
 
 from localcluster import kubernetes_tools

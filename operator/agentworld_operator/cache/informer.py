@@ -115,10 +115,8 @@ class Informer:
         self._rejections = self._rejections + 1 if is_rejection else 0
         if self._failing_since is None:
             self._failing_since = now
-            level, is_internal = (
-                logging.DEBUG if is_optional else logging.WARNING,
-                not isinstance(error, AgentWorldError),
-            )
+            level = logging.DEBUG if is_optional else logging.WARNING
+            is_internal = not isinstance(error, AgentWorldError)
             log.log(level, "failed to watch %s, retrying: %s", self._query, describe_error(error), exc_info=is_internal)
         is_denied = self._rejections >= LASTING_REJECTIONS
         if is_denied and is_optional:
