@@ -41,15 +41,16 @@ def build_ledger_access(scope: WorldScope, genesis_hash: str, reports: NodeRepor
 
 
 async def connect_to_ledger(context: Context, access: LedgerAccess) -> GatewayClient | None:
-    """Return a client for the voting validator that has the most blocks, or None if no validator votes.
+    """Return a client for the voting validator that has the most blocks, or None if none is in sync.
 
-    The validators are polled again, because a pod may have been replaced since the World's reconcile.
+    The validators are polled again, because a pod may have been replaced since the World's reconcile. A validator that
+    is catching up, as during a restore, shows an earlier state. A plan for that state could undo later changes.
     """
     statuses = await poll_statuses(context, access.validators)
     heights = {
-        pod.name: status.head.height
-        for pod in access.validators
-        if (status := statuses.get(pod.name)) and status.voting and status.genesis_hash == access.genesis_hash
+        name: status.head.height
+        for name, status in statuses.items()
+        if status.voting and status.in_sync and status.genesis_hash == access.genesis_hash
     }
     if not heights:
         return None

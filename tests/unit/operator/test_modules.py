@@ -168,6 +168,18 @@ async def test_a_module_is_built_once_and_deployed_with_the_governance_key(clust
     assert cluster.harness.events().count("Active: town one is active since height 7") == 1
 
 
+async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster: Cluster) -> None:
+    nodes = cluster.harness.nodes
+    nodes.slow_sync = ["aurora-0"]
+    nodes.step()
+    await cluster.settle()
+    assert (cluster.state(), cluster.calls) == ("Reconciling WorldNotReady", [])
+    nodes.slow_sync = []
+    nodes.step()
+    await cluster.settle()
+    assert cluster.state() == "Ready Active"
+
+
 async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(cluster: Cluster) -> None:
     await cluster.settle()
     cluster.write_source("one", "src-5f7h")
