@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from agentworld_control.operator_lease import LEASE
@@ -21,6 +21,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.cache.informer import Informer
+from agentworld_operator.cache.missed_events import MissedEvents
 from agentworld_operator.cache.objects import ObjectCache
 from agentworld_operator.cache.references import REFERENCED_KINDS, ReferenceCache
 from agentworld_operator.errors import KubernetesError, describe_error
@@ -320,34 +321,3 @@ class Scope:
 
     def _on_lease(self, _kind: str, _event: str, lease: Object) -> None:
         self._listener.on_lease_event(lease)
-
-
-class MissedEvents:
-    """Detects a watch of a custom resource that has stopped delivering events. ``deaf`` lists the affected kinds."""
-
-    def __init__(self) -> None:
-        self._delivered: dict[tuple[str, str], int] = {}
-        self._suspects: dict[str, dict[str, int]] = {}
-        self.deaf: tuple[str, ...] = ()
-
-    def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> None:
-        """Record the version that a watch has delivered."""
-        if event == "DELETED":
-            self._delivered.pop((kind, uid_of(obj)), None)
-        else:
-            self._delivered[kind, uid_of(obj)] = version_of(obj)
-
-    def check(self, kind: str, listed: Mapping[str, int]) -> None:
-        """Compare the versions in a fresh list, by uid, with the delivered ones, and update ``deaf``.
-
-        The event for a listed version may still be in flight. It counts as missed if the watch has still not reached
-        that version at the next check.
-        """
-        before = self._suspects.get(kind, {})
-        has_missed_event = any(uid in listed for uid in self._undelivered(kind, before.items()))
-        self._suspects[kind] = self._undelivered(kind, listed.items())
-        other_kinds = tuple(name for name in self.deaf if name != kind)
-        self.deaf = (*other_kinds, kind) if has_missed_event else other_kinds
-
-    def _undelivered(self, kind: str, versions: Iterable[tuple[str, int]]) -> dict[str, int]:
-        return {uid: version for uid, version in versions if self._delivered.get((kind, uid), 0) < version}

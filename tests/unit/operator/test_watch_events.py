@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from agentworld_operator.cache.changes import WorldKey
+from agentworld_operator.cache.missed_events import MissedEvents
 from agentworld_operator.cache.objects import ObjectCache
-from agentworld_operator.cache.scope import MissedEvents
 from agentworld_operator.queue import Priority
 
 KEY = WorldKey("default", "aurora")
