@@ -21,11 +21,10 @@ log = logging.getLogger(__name__)
 ACTIVE_SECONDS = 60.0
 """How long after a change the nodes of a World are polled at the shorter interval, because more changes follow."""
 
-POLL_BATCH_SIZE, POLL_PAUSE_SECONDS = 2, 0.05
+POLL_BATCH_SIZE, POLL_PAUSE_SECONDS = 10, 0.05
 """The number of polls that start together, and the pause until the next batch.
 
 If all Worlds were polled at once, the last answers would time out on the event loop, and each would cause a reconcile.
-Even a batch of ten delays an edit by about 100 ms. At this pace, the polls of 800 quiet Worlds are still on time.
 """
 
 FAILURE_DELAY_SECONDS = 60.0
@@ -64,9 +63,8 @@ class Poller:
             while True:
                 now = self._clock()
                 waiting = sorted((world.poll_at, key) for key, world in self._worlds.items() if _can_be_polled(world))
-                # An edit goes first. Late polls still start, but one by one, so that their backlog cannot delay it.
-                patience, batch_size = (longest_pause, 1) if self._queue.is_editing else (0.0, POLL_BATCH_SIZE)
-                for poll_at, key in waiting[:batch_size]:
+                patience = longest_pause if self._queue.is_editing else 0.0  # an edit goes first
+                for poll_at, key in waiting[:POLL_BATCH_SIZE]:
                     if poll_at + patience <= now:
                         polls.create_task(self.poll(key))
                 pause = waiting[0][0] - now if waiting else longest_pause

@@ -6,19 +6,15 @@ import asyncio
 import base64
 from collections import Counter
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_operator import controller
 from agentworld_operator.cache import scope
-from agentworld_operator.cache.changes import WorldKey
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import OWN_KINDS
-from agentworld_operator.managed_world import ManagedWorld
 from agentworld_operator.plan.pod_state import PodState
-from agentworld_operator.poller import POLL_BATCH_SIZE, POLL_PAUSE_SECONDS, Poller
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.poll import poll_statuses
 from tests.unit.core.manifests.samples import manifest
@@ -264,25 +260,3 @@ async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_k
         harness.kube.merge("MembershipKey", "w29", {"spec": {"revoked": [{"keyId": "ab"}]}}, namespace="w29")
         await eventually(lambda: len(order) == 2)
     assert order[1] == "w29"
-
-
-async def test_late_polls_start_one_by_one_while_an_edit_is_in_progress() -> None:
-    harness, started = Harness(), []
-    worlds = {WorldKey(f"w{number}", "aurora"): ManagedWorld(harness.context, Mock()) for number in range(100)}
-    for world in worlds.values():
-        world.outcome, world.poll_at = Outcome(pods=(PodState(name="aurora-0"),)), -60.0
-
-    async def poll(key: WorldKey) -> None:
-        started.append(key)
-        del worlds[key]
-
-    queue = Mock(is_editing=True)
-    poller = Poller(worlds, queue, runner=Mock(), settings=harness.context.settings, clock=lambda: 0.0)
-    poller.poll = poll
-    polling = asyncio.create_task(poller.run())
-    await asyncio.sleep(9.5 * POLL_PAUSE_SECONDS)
-    assert len(started) == 10
-    queue.is_editing = False
-    await asyncio.sleep(10 * POLL_PAUSE_SECONDS)
-    polling.cancel()
-    assert len(started) == 10 + 10 * POLL_BATCH_SIZE
