@@ -49,6 +49,12 @@ START_WATCH_SECONDS = 90
 YIELD_PAUSES, YIELD_PAUSE_SECONDS = 40, 0.05
 """While an edit is in progress, a list waits for up to this many pauses before it requests its next page."""
 
+RESOURCES_PER_INTERVAL = 1_000
+"""A scope with more custom resources is listed less often, in proportion.
+
+Listing the resources of 500 Worlds keeps the API server and the event loop busy for about 15 seconds, and delays edits.
+"""
+
 MAX_LISTS = 4
 """The number of lists in progress across all scopes. It limits the memory and the API load at a start."""
 
@@ -108,6 +114,7 @@ class Scope:
         self.missed = MissedEvents()
         self.watch_events = 0
         self._rejections: dict[str, KubernetesError] = {}
+        self._counts: dict[str, int] = {}  # of the custom resources in the last list, by kind
         self._children: dict[str, Informer] = {}
         self._referenced: dict[str, Informer] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -137,12 +144,13 @@ class Scope:
         return self._rejections.get(kind)
 
     async def run(self, interval: float) -> None:
-        """List the custom resources about every ``interval`` seconds until cancelled."""
+        """List the custom resources about every ``interval`` seconds, or less often if there are many."""
         try:
             while True:
                 await self.relist()
                 jitter = random.uniform(0.8, 1.0)  # noqa: S311 - spreads the lists of the namespaces over time
-                await asyncio.sleep(min(LIST_RETRY_SECONDS, interval) if self.error else interval * jitter)
+                stretch = max(1.0, sum(self._counts.values()) / RESOURCES_PER_INTERVAL)
+                await asyncio.sleep(min(LIST_RETRY_SECONDS, interval) if self.error else interval * stretch * jitter)
         finally:
             await self.stop_informers()
 
@@ -260,6 +268,7 @@ class Scope:
             if kind == "World" and error.status in (403, 404):
                 await self._abandon()
             raise
+        self._counts[kind] = len(versions)
         if checks_watch:
             self.missed.check(kind, versions)
         if checks_watch and not self.kinds and len(versions) >= PAGE_SIZE:

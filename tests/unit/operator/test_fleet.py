@@ -6,6 +6,7 @@ import asyncio
 import base64
 from collections import Counter
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -160,6 +161,19 @@ async def test_a_world_that_waits_for_a_quota_is_retried_less_and_less_often() -
         assert 1 <= writes_since(harness, start)["create Pod aurora-0"] <= 3
         harness.kube.forbidden = []
         await eventually(lambda: "aurora-0" in harness.kube.names("Pod"), seconds=61, pause=1)
+
+
+async def test_a_scope_with_many_resources_is_listed_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness()
+    monkeypatch.setattr(controller, "reconcile_world", AsyncMock(return_value=Outcome()))
+    monkeypatch.setattr(scope, "RESOURCES_PER_INTERVAL", 2)
+    for number in range(10):
+        put_observed(harness, "World", f"w{number}", {})
+    async with operating(harness, relist_seconds=10.0):
+        await asyncio.sleep(39)
+        assert harness.kube.reads["World"] == 1
+        await asyncio.sleep(12)
+        assert harness.kube.reads["World"] == 2
 
 
 def put_observed(harness: Harness, kind: str, name: str, spec: dict[str, Any]) -> None:
