@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -11,22 +11,26 @@ from agentworld.chain import MemoryChain
 from agentworld.failures import Reporter, find_failures
 from agentworld.fast.actions import AnyAction, FastAction, to_envelope
 from agentworld.fast.draft import FastDraft, LiveTree
+from agentworld.fast.encoding import read
 from agentworld.fast.journal import NO_HASH, Executed, FastBlock, Journal, Receipts
 from agentworld.fast.scripts import FastSandbox
 from agentworld.fast.shortcut import Shortcut
+from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
 from agentworld_core.ledger.chain import ChainState, governance_of
+from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer, key_id_of
 from agentworld_core.world.actions import make_action
-from agentworld_core.world.events import STEP_STARTED, set_next_event_id
+from agentworld_core.world.events import STEP_STARTED
 from agentworld_core.world.kernel import StepInput, StepRun
 from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS, expired_effect_events
 from agentworld_core.world.modules.module_table import last_beat, open_table
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.modules.state_records import PreviousRecord, RowTotals
-from agentworld_core.world.state import SeedRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord, PreviousRecord, RowTotals
+from agentworld_core.world.state import Meta, SeedRecord
+from agentworld_core.world.sweep import is_sweeping
 from agentworld_core.world.tree import Tree
 
 
@@ -69,6 +73,28 @@ class FastChain(MemoryChain):
     def __getstate__(self) -> dict[str, Any]:
         return {**super().__getstate__(), "_shortcut": None}  # it refers to the functions of the scripts
 
+    def replace_genesis(self, genesis: Genesis, artifacts: Mapping[str, str]) -> None:
+        """Continue as if the world had started from a genesis that has built modules in place of their stand-ins.
+
+        ``artifacts`` has the hash of each built module by that of its stand-in. A fast world has no governance, so no
+        block has changed a record that depends on the code.
+        """
+        old = self._head
+        first = chain_from_genesis(genesis, sandbox=old.sandbox)
+        first_tree = _without_rollback(first.tree)
+        # If the module computes another initial state than CPython did, verifying the run must find the difference.
+        changes = {
+            key: data
+            for key, _, data in first_tree.changes(self._first_tree)
+            if not key.startswith(ModuleStateRecord.key())
+        }
+        self._first_tree, self._draft = self._first_tree.update(changes), FastDraft(self._draft.tree().update(changes))
+        self._head = _Head(first, self._draft)
+        self._head.height, self._head.time_ms = old.height, old.time_ms
+        self.genesis, self.state = genesis, cast("ChainState", self._head)
+        self._shortcut = self._replayed = None
+        cast("FastSandbox", old.sandbox).rename(artifacts)
+
     def state_at(self, height: int | None) -> Tree:
         if height is None or height == self._head.height:
             return self._head.tree
@@ -85,6 +111,11 @@ class FastChain(MemoryChain):
             tree = tree.update(block.changes())
         self._replayed = height, tree
         return tree
+
+    def read_table(self, module_id: str, table: str) -> dict[str, Value]:
+        """Return the current rows of a table. Unlike a scan of the state, this does not update the tree."""
+        prefix, rows = f"row/{module_id}/{table}/", cast("dict[str, bytes]", self._draft.rows)
+        return {key[len(prefix) :]: read(rows[key])[0] for key in self._draft.keys_of(prefix)}
 
     def refusal(self, action: AnyAction, registering: Collection[str] = ()) -> AgentWorldError | None:
         if isinstance(action, FastAction) and self._shortcut is not None and self._shortcut.admits(action):
@@ -117,7 +148,11 @@ class FastChain(MemoryChain):
             self._journal.forget()
         block = FastBlock(self._head.world_id, self._head.height + 1, time_ms, actions)
         self._is_in_block = True
-        events, undelivered = self._execute(block)
+        self._share_draft(self._draft)
+        try:
+            events, undelivered = self._execute(block)
+        finally:
+            self._share_draft(None)
         block.records = self._draft.end_block()
         self._journal.kept.append(block)
         self._head.height, self._head.time_ms = block.height, time_ms
@@ -131,6 +166,10 @@ class FastChain(MemoryChain):
             self.reporter.report_failures(find_failures(block.bundle(), events, {}), receipts)
         self.reporter.report_undelivered(undelivered)
         return cast("tuple[Receipt, ...]", receipts)
+
+    def _share_draft(self, draft: FastDraft | None) -> None:
+        if isinstance(sandbox := self._head.sandbox, FastSandbox):
+            sandbox.draft = draft
 
     def _check(self, actions: Sequence[AnyAction]) -> None:
         """Raise an error if the chain cannot execute these actions."""
@@ -149,32 +188,50 @@ class FastChain(MemoryChain):
 
     def _execute(self, block: FastBlock) -> tuple[list[WorldEvent], list[tuple[str, str]]]:
         """Execute a block as ``kernel.step`` does. Return the events of the kernel, and the undelivered events."""
-        run = _FastRun(self._first_tree, block, self._head.sandbox, self._draft, self._governance)
-        run.begin(self._head.tree)
-        block.head = run.events[:]
-        shortcut = self._open_shortcut()
+        draft, shortcut = self._draft, self._open_shortcut()
+        run: _FastRun | None = None  # creating it costs as much as ten actions, and most blocks do not need it
+        if shortcut is None or not shortcut.begin(block):
+            run = self._create_run(block)
+            run.begin(self._head.tree)
+            block.head = run.events[:]
+        next_event = block.first_event_id()
         while len(block.outcomes) < len(block.actions):
             if shortcut is not None:
-                run.next_event += shortcut.execute(block)
+                next_event += shortcut.execute(block)
             if len(block.outcomes) < len(block.actions):
                 action = to_envelope(block.actions[len(block.outcomes)])
-                self._draft.release(action.actor_id)
+                draft.release(action.actor_id)
+                run = run or self._create_run(block)
+                run.next_event = next_event
                 block.outcomes.append(run.execute_alone(action))
-        if run.draws is not None:
+                next_event = run.next_event
+        if run is not None and run.draws is not None:
             block.draws = run.draws.changed
-        if block.counts or block.draws or run.used_nonces:
-            run.next_event += 1  # the journal builds the event nonces.used on demand
-        set_next_event_id(self._draft, run.next_event)
+        if block.counts or block.draws or (run is not None and run.used_nonces):
+            next_event += 1  # the journal builds the event nonces.used on demand
+        draft.put(Meta(block.height, block.time_ms, next_event))
+        if run is None:
+            return [], []
         undelivered = [] if run.modules is None else [*run.modules.undelivered]
         run.modules = None  # this breaks a reference cycle
         return run.events, undelivered
+
+    def _create_run(self, block: FastBlock) -> _FastRun:
+        return _FastRun(self._first_tree, block, self._head.sandbox, self._draft, self._governance)
 
     def _open_shortcut(self) -> Shortcut | None:
         """Return the shortcut, or None if the world has no scripts."""
         if self._shortcut is None and isinstance(sandbox := self._head.sandbox, FastSandbox):
             table, seed = open_table(self._first_tree), SeedRecord.read(self._first_tree)
             if table is not None and seed is not None:
-                self._shortcut = Shortcut(self._draft, table, sandbox, seed.digest)
+                self._shortcut = Shortcut(
+                    self._draft,
+                    table,
+                    sandbox,
+                    digest=seed.digest,
+                    governance=self._governance.key_ids,
+                    is_sweeping=is_sweeping(self._first_tree),
+                )
         return self._shortcut
 
 

@@ -7,6 +7,7 @@ something reads them there.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -59,8 +60,8 @@ class FastDraft(StateDraft):
     """A draft that spans all blocks of a world.
 
     ``rows`` caches the current encoding of rows by state key, with None for a missing row. To change an existing row
-    without the kernel, set it there and in ``unsaved_rows``. The shortcut uses the cache as ``Reading.had``, so it also
-    has outdated entries for other keys that rules have read.
+    without the kernel, set it there and in ``unsaved_rows``. Calls use the cache as ``Reading.had``, so it also has
+    outdated entries for other keys that rules have read.
 
     ``actors`` has the agents whose records are outdated, by id. Call ``release`` before the kernel executes an action
     of one of them.
@@ -72,6 +73,7 @@ class FastDraft(StateDraft):
         self.unsaved_rows: dict[str, bytes | None] = {}
         self.actors: dict[str, Actor] = {}
         self._row_undo_log: dict[str, bytes | None] = {}
+        self._table_keys: dict[str, list[str]] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return FastDraft, (self.tree(),)
@@ -82,8 +84,8 @@ class FastDraft(StateDraft):
 
     def undo(self) -> None:
         super().undo()
-        self.rows.update(self._row_undo_log)
-        self.unsaved_rows.update(self._row_undo_log)
+        for key, data in self._row_undo_log.items():
+            self._set_row(key, data)
         self._row_undo_log = {}
 
     def row(self, key: str) -> bytes | None:
@@ -91,6 +93,32 @@ class FastDraft(StateDraft):
         if key not in self.rows:
             self.rows[key] = self._base.get(key.encode())
         return self.rows[key]
+
+    def keys_of(self, prefix: str) -> list[str]:
+        """Return the sorted state keys of the table with this prefix, all of whose rows are then in ``rows``.
+
+        The list follows later changes, so the caller must not change it.
+        """
+        keys = self._table_keys.get(prefix)
+        if keys is None:
+            self._save_rows()
+            rows = {key.decode(): data for key, data in self._base.items(prefix.encode())}
+            self.rows.update(rows)
+            keys = [*rows]
+            if prefix.count("/") == 3:  # a program may ask for a name with a slash, which is no table
+                self._table_keys[prefix] = keys
+        return keys
+
+    def _set_row(self, key: str, data: bytes | None) -> None:
+        """Change, create or delete a row that is in ``rows``."""
+        if self._table_keys and (data is None) != (self.rows[key] is None):
+            table_end = key.find("/", key.find("/", len(_ROWS)) + 1)
+            if (keys := self._table_keys.get(key[: table_end + 1])) is not None:
+                if data is None:
+                    del keys[bisect_left(keys, key)]
+                else:
+                    insort(keys, key)
+        self.rows[key] = self.unsaved_rows[key] = data
 
     def encoded(self, kind: type[Record], name: str | int, second: str | int = "", *, key: bytes = b"") -> bytes | None:
         if kind is RowRecord:
@@ -102,7 +130,7 @@ class FastDraft(StateDraft):
         if kind is RowRecord:
             key = f"row/{name}/{second}"
             self._row_undo_log.setdefault(key, self.row(key))
-            self.rows[key] = self.unsaved_rows[key] = None if record is None else record.encode()
+            self._set_row(key, None if record is None else record.encode())
             return
         if kind is AgentRecord and record is None:
             self.release(str(name))
@@ -169,6 +197,7 @@ class FastDraft(StateDraft):
         if len(self.rows) > _MIN_CACHED_ROWS + 2 * self._base.count:
             self._save_rows()
             self.rows.clear()
+            self._table_keys.clear()
         return records
 
     def _save_rows(self) -> None:

@@ -20,24 +20,39 @@ from agentworld_core.messages import (
     WorldEvent,
 )
 from agentworld_core.signing import key_id_of
-from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED
-from agentworld_core.world.modules.apply import ACTION_TAKEN, MODULE_EMITTED, MODULE_ROWS_CHANGED, MODULE_STATE_UPDATED
+from agentworld_core.world.actions import AGENT_REGISTER
+from agentworld_core.world.events import ACTION_REJECTED, AGENT_REGISTERED, NONCES_USED
+from agentworld_core.world.modules.apply import (
+    ACTION_TAKEN,
+    AGENT_LEFT,
+    MODULE_EMITTED,
+    MODULE_ROWS_CHANGED,
+    MODULE_STATE_UPDATED,
+    Payload,
+)
 
 NO_HASH = "0" * 64
 """The value of every hash in the header of a fast block."""
 
 Rows = dict[str, bytes | None]
 """The encoded rows that an action has changed, by state key. None is a deleted row."""
+_Part = tuple[str, Any]
+"""The kind and the payload of an event. The payload is None if the event is not wanted, and only uses up an id."""
+_DETAILS = (ACTION_TAKEN, AGENT_REGISTERED, AGENT_LEFT, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED)
 
 
 class Changes(NamedTuple):
-    """The outcome of an action that did more than change rows. Each value is encoded, or None if there is none."""
+    """The outcome of a rule that did more than change rows. Each value is encoded, or None if there is none.
+
+    ``event_count`` includes the event of the action or beat itself. ``left`` has the payload of each ``agent.left``.
+    """
 
     rows: Rows
-    state: bytes | None
-    emits: bytes | None
-    result: bytes | None
-    event_count: int
+    state: bytes | None = None
+    emits: bytes | None = None
+    result: bytes | None = None
+    event_count: int = 1
+    left: Sequence[Payload] = ()
 
 
 class Executed(NamedTuple):
@@ -55,7 +70,8 @@ Outcome = Rows | Changes | Executed | str
 class FastBlock:
     """One unsigned block, with one outcome for each action.
 
-    - ``head``: the events before the first action.
+    - ``head``: the events before the first action, except for those of ``beat``.
+    - ``beat``: the id and the outcome of the module whose rules for the beat took the shortcut.
     - ``modules``: the module that handles each kind of action that took the shortcut.
     - ``counts``: for each action that took the shortcut, the number from which its random numbers follow.
     - ``draws``: the counters that the kernel has changed.
@@ -65,6 +81,7 @@ class FastBlock:
     def __init__(self, world_id: str, height: int, time_ms: int, actions: Sequence[AnyAction]):
         self.world_id, self.height, self.time_ms, self.actions = world_id, height, time_ms, actions
         self.head: Sequence[WorldEvent] = ()
+        self.beat: tuple[str, Changes] | None = None
         self.outcomes: list[Outcome] = []
         self.modules: dict[str, str] = {}
         self.counts: list[int] = []
@@ -75,6 +92,10 @@ class FastBlock:
     def action_ids(self) -> list[str]:
         """The id of each action."""
         return [action.action_id for action in self.actions]
+
+    def first_event_id(self) -> int:
+        """Return the id of the first event of the first action."""
+        return self.head[-1].event_id + (1 if self.beat is None else self.beat[1].event_count)
 
     def receipts(self) -> tuple[Receipt, ...]:
         """Build the receipts of all actions."""
@@ -103,22 +124,25 @@ class FastBlock:
     def events(self, is_wanted: Callable[[str], bool] = lambda _: True) -> list[WorldEvent]:
         """Build the block's events. Built-in kinds for which ``is_wanted`` is false may be left out."""
         events, first_ids = [*self.head], self._first_event_ids()
-        has_details = any(map(is_wanted, (ACTION_TAKEN, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED)))
+        has_details = any(map(is_wanted, _DETAILS))
+        if self.beat is not None:
+            (module_id, changes), beat_id = self.beat, self.head[-1].event_id
+            parts = _describe_changes(changes, module_id, f"event-{beat_id}", with_rows=has_details)
+            events += self._create_events(parts, beat_id + 1, "")
         for position, outcome in enumerate(self.outcomes):
             if isinstance(outcome, Executed):
                 events += outcome.events
             elif has_details or isinstance(outcome, str) or (isinstance(outcome, Changes) and outcome.emits):
                 action_id = self.action_ids[position] if has_details else self.actions[position].action_id
-                parts = self._describe(self.actions[position], action_id, outcome)
-                for event_id, (kind, payload) in enumerate(parts, first_ids[position]):
-                    events.append(WorldEvent(event_id, self.height, action_id, kind, payload))
+                parts = self._describe(self.actions[position], action_id, outcome, with_rows=has_details)
+                events += self._create_events(parts, first_ids[position], action_id)
         if is_wanted(NONCES_USED) and (payload := self._describe_nonces()):
             events.append(WorldEvent(first_ids[-1], self.height, "", NONCES_USED, payload))
         return events
 
     def changes(self) -> dict[bytes, bytes | None]:
         """Return the records and the rows that the block has changed, by state key."""
-        rows = _rows_in(self.head)
+        rows = _rows_in(self.head) if self.beat is None else {**self.beat[1].rows}
         for outcome in self.outcomes:
             if isinstance(outcome, Executed):
                 rows |= _rows_in(outcome.events)
@@ -143,31 +167,34 @@ class FastBlock:
 
     def _first_event_ids(self) -> list[int]:
         """Return the id of the first event of each action, and then the id that follows the last action."""
-        ids = [self.head[-1].event_id + 1]
+        ids = [self.first_event_id()]
         for outcome in self.outcomes:
             ids.append(ids[-1] + _count_events(outcome))
         return ids
 
-    def _describe(self, action: AnyAction, action_id: str, outcome: Rows | Changes | str) -> Iterator[tuple[str, Any]]:
-        """Yield the kind and the payload of each event that the kernel would emit for an action."""
+    def _create_events(self, parts: Iterator[_Part], first_id: int, caused_by: str) -> list[WorldEvent]:
+        return [
+            WorldEvent(event_id, self.height, caused_by, kind, payload)
+            for event_id, (kind, payload) in enumerate(parts, first_id)
+            if payload is not None
+        ]
+
+    def _describe(
+        self, action: AnyAction, action_id: str, outcome: Rows | Changes | str, *, with_rows: bool
+    ) -> Iterator[_Part]:
+        """Yield each event that the kernel would emit for an action."""
         module_id = self.modules[action.action_kind]
         if isinstance(outcome, str):
             reason = _refusal_message(module_id, outcome)
             yield ACTION_REJECTED, {"actor_id": action.actor_id, "code": "denied", "reason": reason}
             return
         payload = read(action.payload_cbor)[0]
-        yield ACTION_TAKEN, {"actor_id": action.actor_id, "kind": action.action_kind, "payload": payload}
-        rows, state, emits = outcome[:3] if isinstance(outcome, Changes) else (outcome, None, None)
-        origin = {"module_id": module_id, "trace_id": f"action-{action_id}-{module_id}"}
-        if state is not None:
-            yield MODULE_STATE_UPDATED, {**origin, "state": state}
-        if rows:
-            start = len(f"row/{module_id}/")
-            keys = sorted(rows, key=lambda key: (len(key.encode()), key))  # the order of the canonical encoding
-            decoded = {key[start:]: None if (data := rows[key]) is None else read(data)[0] for key in keys}
-            yield MODULE_ROWS_CHANGED, {**origin, "rows": decoded}
-        for emitted in () if emits is None else read(emits)[0]:
-            yield MODULE_EMITTED, {**origin, **emitted}
+        if action.action_kind == AGENT_REGISTER:
+            yield AGENT_REGISTERED, describe_registration(action, payload)
+        else:
+            yield ACTION_TAKEN, {"actor_id": action.actor_id, "kind": action.action_kind, "payload": payload}
+        changes = outcome if isinstance(outcome, Changes) else Changes(outcome)
+        yield from _describe_changes(changes, module_id, f"action-{action_id}", with_rows=with_rows)
 
     def _describe_nonces(self) -> dict[str, Any]:
         """Return the payload of ``nonces.used``, or an empty dict if the block has no such event."""
@@ -178,11 +205,36 @@ class FastBlock:
                 used += outcome.nonces
                 continue
             used.append([action.actor_id, key_id_of(action.public_key), action.nonce])
-            counters = draws.setdefault(action.actor_id, {})
-            counters[action.action_kind] = max(counters.get(action.action_kind, 0), next(counts) + 1)
+            count = next(counts)
+            if action.action_kind != AGENT_REGISTER:  # the accepted registration of a new id has no counter
+                counters = draws.setdefault(action.actor_id, {})
+                counters[action.action_kind] = max(counters.get(action.action_kind, 0), count + 1)
         if draws:
             return {"used": used, "draws": draws}
         return {"used": used} if used else {}
+
+
+def describe_registration(action: AnyAction, payload: Payload) -> Payload:
+    """Return the payload of the event ``agent.registered`` for an action with this payload."""
+    return {"agent_id": action.actor_id, "position": payload["position"], "public_key": action.public_key}
+
+
+def _describe_changes(changes: Changes, module_id: str, trigger: str, *, with_rows: bool) -> Iterator[_Part]:
+    """Yield each event that the kernel would emit for the output of a module."""
+    origin = {"module_id": module_id, "trace_id": f"{trigger}-{module_id}"}
+    if changes.state is not None:
+        yield MODULE_STATE_UPDATED, {**origin, "state": changes.state}
+    if (rows := changes.rows) and with_rows:
+        start = len(f"row/{module_id}/")
+        keys = sorted(rows, key=lambda key: (len(key.encode()), key))  # the order of the canonical encoding
+        decoded = {key[start:]: None if (data := rows[key]) is None else read(data)[0] for key in keys}
+        yield MODULE_ROWS_CHANGED, {**origin, "rows": decoded}
+    elif rows:
+        yield MODULE_ROWS_CHANGED, None
+    for emitted in () if changes.emits is None else read(changes.emits)[0]:
+        yield MODULE_EMITTED, {**origin, **emitted}
+    for payload in changes.left:
+        yield AGENT_LEFT, payload
 
 
 def _rows_in(events: Sequence[WorldEvent]) -> Rows:

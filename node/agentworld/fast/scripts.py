@@ -14,91 +14,16 @@ from contextlib import contextmanager
 from typing import Any
 
 from agentworld import Rows, Script
-from agentworld.fast.encoding import NESTING, read, write
+from agentworld.fast.draft import FastDraft
+from agentworld.fast.encoding import NESTING, write
+from agentworld.fast.tables import DraftReading, FastRows
 from agentworld.modules import ScriptSource
 from agentworld.native import RULE_ERRORS, WorldScript, running
 from agentworld.values import Reading, alone, calls, kept
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox
-from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _PLAIN_TYPES = (int, float, str, bytes, list, tuple, dict, set, type(None))
-
-
-class _FastRows(Rows):
-    """A script's own table, whose frequent operations use the cache of the call directly. ``Rows`` raises all errors.
-
-    The methods repeat a few lines, because a further Python call for each row would cost several percent of an action.
-    """
-
-    def get(self, key: str, default: Any = None) -> Any:
-        try:
-            call = calls[-1]
-            call.last_row = state_key = self._prefix + key
-        except (IndexError, TypeError):
-            return super().get(key, default)
-        now = call.now
-        if state_key in now:
-            row = now[state_key]
-        else:
-            try:
-                data = call.had[state_key]
-            except KeyError:
-                data = call.had[state_key] = call.world.read(state_key.encode())
-            row = now[state_key] = None if data is None else read(data)[0]
-        return default if row is None else row
-
-    def __getitem__(self, key: str) -> Any:
-        try:
-            call = calls[-1]
-            call.last_row = state_key = self._prefix + key
-        except (IndexError, TypeError):
-            return super().__getitem__(key)
-        now = call.now
-        if state_key in now:
-            row = now[state_key]
-        else:
-            try:
-                data = call.had[state_key]
-            except KeyError:
-                data = call.had[state_key] = call.world.read(state_key.encode())
-            row = now[state_key] = None if data is None else read(data)[0]
-        if row is None:
-            raise KeyError(key)
-        return row
-
-    def setdefault(self, key: str, default: Any) -> Any:
-        try:
-            call = calls[-1]
-            call.last_row = state_key = self._prefix + key
-        except (IndexError, TypeError):
-            return super().setdefault(key, default)
-        now = call.now
-        if state_key in now:
-            row = now[state_key]
-        else:
-            try:
-                data = call.had[state_key]
-            except KeyError:
-                data = call.had[state_key] = call.world.read(state_key.encode())
-            row = now[state_key] = None if data is None else read(data)[0]
-        if row is None:
-            row = self[key] = default
-        return row
-
-    def __contains__(self, key: str) -> bool:
-        return self.get(key) is not None
-
-    def __setitem__(self, key: str, row: Any) -> None:
-        if row is not None and calls and type(key) is str:
-            state_key = self._prefix + key
-            if len(state_key) <= MAX_KEY_BYTES and state_key.isascii():
-                calls[-1].now[state_key] = row
-                return
-        super().__setitem__(key, row)
-
-
-_FastRows.__name__ = Rows.__name__  # error messages name the class
 
 
 class ResidentScript(WorldScript):
@@ -119,7 +44,7 @@ class ResidentScript(WorldScript):
         for namespace in self._namespaces.values():
             for table in namespace.values():
                 if type(table) is Rows and not table._module:  # noqa: SLF001
-                    table.__class__ = _FastRows
+                    table.__class__ = FastRows
                     with running(self.script):
                         table._resolve_prefix()  # noqa: SLF001
 
@@ -164,16 +89,16 @@ class ResidentScript(WorldScript):
             f"{module}.py: {name}"
             for module, namespace in sorted(self._namespaces.items())
             for name, value in namespace.items()
-            if not name.startswith("__") and _is_plain(value) and fresh[module].get(name, ...) != value
+            if not name.startswith("__") and is_plain(value) and fresh[module].get(name, ...) != value
         ]
 
 
-def _is_plain(value: object, depth: int = 0) -> bool:
+def is_plain(value: object, depth: int = 0) -> bool:
     """Return whether a value is data that two executions of a script can compare. A function, for example, is not."""
     if isinstance(value, dict):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple | set):
-        return depth < 16 and all(_is_plain(item, depth + 1) for item in value)
+        return depth < 16 and all(is_plain(item, depth + 1) for item in value)
     return isinstance(value, _PLAIN_TYPES)
 
 
@@ -199,9 +124,16 @@ class FastSandbox:
         self.scripts = {artifact: ResidentScript(code, module_id) for artifact, (module_id, code) in sources.items()}
         self.prepared: bytes | CallFailed | None = None
         """The outcome of the next call, if the rule has already run. Running it twice would repeat its ``print``."""
+        self.draft: FastDraft | None = None
+        """The state of the block that is being executed, or None between blocks."""
 
     def __reduce__(self) -> tuple[type[FastSandbox], tuple[object, ...]]:
         return FastSandbox, (self._engine, self._sources)
+
+    def rename(self, artifacts: Mapping[str, str]) -> None:
+        """Give some scripts the hashes of other modules. The scripts keep their global variables."""
+        self._sources = {artifacts.get(old, old): source for old, source in self._sources.items()}
+        self.scripts = {artifacts.get(old, old): script for old, script in self.scripts.items()}
 
     def check(self, code: bytes, entries: tuple[str, ...]) -> None:
         self._engine.check(code, entries)
@@ -227,7 +159,7 @@ class FastSandbox:
                 given[name] = decode_value(given[name])
         assert call.world is not None, "every world in this process has a protocol version with rows"
         with alone:
-            calls.append(Reading(call.world))
+            calls.append(Reading(call.world) if self.draft is None else DraftReading(self.draft))
             try:
                 return script.run(given, given["state"])
             except RULE_ERRORS as error:

@@ -1,59 +1,63 @@
-"""Execute the most common actions of a fast world without the kernel.
+"""Execute the most common beats and actions of a fast world without the kernel.
 
-An action qualifies if its kind is not built in, one script handles it, and no module subscribes to the events that the
-kernel emits for it. All that the kernel would do is then to check the nonce, call the rules and store their changes.
+A beat or an action qualifies if one script handles it, and no module subscribes to the events that the kernel emits for
+it. The only built-in action that qualifies is the registration of a new id. All that the kernel would do is then to
+check the nonce, call the rules and store their changes.
 
-This file decides nothing else. If the rule fails, removes an agent, emits an event that a module receives, or comes
-near a limit, its output is handed to the kernel, which treats it as that of any module.
+This file decides nothing else. If the rule fails, causes an event that a module receives, or comes near a limit, its
+output is handed to the kernel, which treats it as that of any module.
+
+The rest of the library relies on these properties, which hold on both paths:
+
+- Receipts and events, with their ids and their order, are those of the kernel. ``journal`` rebuilds them.
+- Nonces, the counters of random numbers, the row counts and the index of positions are those of the kernel.
+- A rule runs once, even if the kernel finishes its action.
+- A refused or failed rule leaves no change, and a refused registration leaves no record of the agent.
+- A rule sees the agent that is registering, and the agents that it has asked to remove.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Collection
+from typing import Any, TypeVar
 
 import agentworld
-from agentworld import Action, Refused, _MissingField
+from agentworld import Action, Event, Refused, _MissingField
 from agentworld.event_kinds import BUILT_IN_ACTION_KINDS
 from agentworld.fast.actions import NO_PAYLOAD, FastAction
-from agentworld.fast.draft import FastDraft
-from agentworld.fast.encoding import NESTING, read, write
-from agentworld.fast.journal import Changes, FastBlock, Outcome, Rows
+from agentworld.fast.draft import Actor, FastDraft
+from agentworld.fast.encoding import read
+from agentworld.fast.journal import Changes, FastBlock, Outcome, describe_registration
+from agentworld.fast.outputs import EMPTY_STATE, Handler, OutputStore
 from agentworld.fast.scripts import FastSandbox, ResidentScript, encode_output, failure_of
+from agentworld.fast.tables import DraftReading
 from agentworld.native import RULE_ERRORS
-from agentworld.values import Reading, alone, asking, calls
+from agentworld.values import alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
-from agentworld_core.ids import is_kind
-from agentworld_core.world.events import ACTION_REJECTED
+from agentworld_core.messages import WorldEvent
+from agentworld_core.world.actions import AGENT_REGISTER, check_payload
+from agentworld_core.world.errors import ActionRefused
+from agentworld_core.world.events import ACTION_REJECTED, AGENT_REGISTERED, STEP_STARTED, apply_in_sequence
 from agentworld_core.world.modules.apply import (
     ACTION_TAKEN,
-    MODULE_EMITTED,
     MODULE_ROWS_CHANGED,
     MODULE_STATE_UPDATED,
-    change_rows,
+    STEP_BEAT,
+    Payload,
 )
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, PRE_ACTION, ModuleManifest
-from agentworld_core.world.modules.module_table import ModuleTable
-from agentworld_core.world.modules.output import (
-    MAX_NOTES,
-    MAX_RESULT_BYTES,
-    MAX_ROW_BYTES,
-    MAX_ROWS,
-    RULE_DECISION,
-    is_kernel_kind,
-)
-from agentworld_core.world.modules.sandbox import MAX_STATE_BYTES
-from agentworld_core.world.modules.state_reader import StateReader
-from agentworld_core.world.modules.state_records import ModuleStateRecord, RowTotals
+from agentworld_core.world.modules.module_table import ModuleTable, Subscribers
+from agentworld_core.world.modules.output import MAX_NOTES
+from agentworld_core.world.modules.randomness import NEWCOMERS, WORLD, beat_chance, current_count, newcomer_chance
+from agentworld_core.world.modules.state_records import EffectCount
+from agentworld_core.world.state import AgentRecord, BeatRecord, DrawRecord, LeftRecord, Meta, NonceWindow
 
 _OWN_EVENTS = (ACTION_TAKEN, ACTION_REJECTED, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED)
-_EMPTY_STATE = encode_value({})
-# Together with the largest state and result, these stay below the 256 KiB of a script's output.
-_MAX_CHANGED_ROWS = 32
-_MAX_EMITS_BYTES = 32 * 1024
+_SCALAR_TYPES = {"integer": int, "string": str, "boolean": bool}
 _MAX_CACHED = 1024
 _MAX_CACHED_PAYLOAD_BYTES = 64
+_T = TypeVar("_T")
 
 
 class _CurrentAction(Action):
@@ -74,15 +78,14 @@ class _CurrentAction(Action):
 _CurrentAction.__name__ = Action.__name__  # error messages name the class
 
 
-class _Route:
+class _Route(Handler):
     """The script that handles a kind of action. ``rule(state, action)`` calls all its rules for that kind."""
 
     def __init__(self, kind: str, module: ModuleManifest, resident: ResidentScript):
-        self.module, self.resident, self.script = module, resident, resident.script
-        self.prefix = f"row/{module.module_id}/"
-        self.first_state = encode_value(self.script.first)
+        super().__init__(module, resident)
         self._rules = self.script._find_rules(self.script.actions, kind)  # noqa: SLF001
         self._accepted: set[bytes] = set()
+        self._field_types = _find_field_types(self.script.payloads[kind][1]) if kind in self.script.payloads else None
         self.rule: Callable[[Any, Any], Any] = self._call_all
         self.first_rule = self._rules[0][1]
         if len(self._rules) == 1:
@@ -92,9 +95,9 @@ class _Route:
         return self.script._call_rules(self._rules, state, action)  # noqa: SLF001
 
     def _call_with_fields(self, state: Any, action: _CurrentAction) -> Any:
-        """Call a rule that declares its fields. Checking them costs more than most rules, so it is done once."""
+        """Call a rule that declares its fields. The full check costs more than most rules, so it is avoided."""
         data = action.source.payload_cbor
-        if data in self._accepted:
+        if data in self._accepted or self._field_types == {name: type(value) for name, value in action.payload.items()}:
             return self.first_rule(state, action, **action.payload)
         result = self._call_all(state, action)
         if len(self._accepted) < _MAX_CACHED and len(data) <= _MAX_CACHED_PAYLOAD_BYTES:
@@ -102,14 +105,51 @@ class _Route:
         return result
 
 
-class Shortcut:
-    """Executes actions directly on a draft. ``digest`` is that of the world's seed."""
+def _find_field_types(schema: dict[str, Any]) -> dict[str, type] | None:
+    """Return the type of each field of a payload, or None unless these types alone make the payload valid."""
+    types = {}
+    for name, field in schema["properties"].items():
+        if field.keys() - {"type", "description", "default"} or str(field.get("type")) not in _SCALAR_TYPES:
+            return None
+        types[name] = _SCALAR_TYPES[field["type"]]
+    return types
 
-    def __init__(self, draft: FastDraft, table: ModuleTable, sandbox: FastSandbox, digest: bytes):
-        self._draft, self._table, self._sandbox, self._digest = draft, table, sandbox, digest
+
+class Shortcut:
+    """Executes beats and actions directly on a draft.
+
+    ``digest`` is that of the world's seed, and ``governance`` has the ids of its governance keys. ``is_sweeping`` tells
+    whether the kernel has objects of banned agents to delete.
+    """
+
+    def __init__(
+        self,
+        draft: FastDraft,
+        table: ModuleTable,
+        sandbox: FastSandbox,
+        *,
+        digest: bytes,
+        governance: Collection[str],
+        is_sweeping: bool,
+    ):
+        self._draft, self._table, self._sandbox = draft, table, sandbox
+        self._digest, self._governance = digest, governance
+        self._reading = DraftReading(draft)
+        self._outputs = OutputStore(self._reading, table)
         self._routes: BoundedDict[str, _Route | None] = BoundedDict(max_size=_MAX_CACHED)
-        self._unheard_kinds: set[str] = set()
         self._is_observed = any(table.subscribers_of(POST_EVENT, (kind,)) for kind in _OWN_EVENTS)
+
+        self._may_begin = not is_sweeping and not table.subscribers_of(POST_EVENT, (STEP_STARTED,))
+        subscribers = table.subscribers_of(POST_EVENT, (STEP_BEAT,))
+        self._has_beats, script = bool(subscribers), self._find_script(subscribers)
+        self._beat_handler = None if script is None else Handler(*script)
+
+        subscribers = table.subscribers_of(POST_ACTION, (AGENT_REGISTER,))
+        script = self._find_script(subscribers)
+        self._register_route = None if script is None else _Route(AGENT_REGISTER, *script)
+        self._may_register = (script is not None or not subscribers) and not (
+            table.subscribers_of(PRE_ACTION, (AGENT_REGISTER,)) or table.subscribers_of(POST_EVENT, (AGENT_REGISTERED,))
+        )
 
     def admits(self, action: FastAction) -> bool:
         """Return whether an action will reach its rule on this path. A gateway would then accept it too."""
@@ -118,24 +158,61 @@ class Shortcut:
             return False
         return self._route_of(action.action_kind) is not None
 
+    def begin(self, block: FastBlock) -> bool:
+        """Execute what precedes the actions of a block. Return False, and change nothing, if the kernel must do so."""
+        draft = self._draft
+        effects = draft.record(EffectCount)
+        if not self._may_begin or (effects is not None and effects.pending):
+            return False
+        event_id = draft.existing(Meta).next_event
+        head = [WorldEvent(event_id, block.height, "", STEP_STARTED, {"time_ms": block.time_ms})]
+        beat = draft.record(BeatRecord) if self._has_beats else None
+        if beat is not None and block.time_ms >= beat.due_ms:
+            beat, handler = beat.next(block.time_ms), self._beat_handler
+            payload: Payload = {"beat": beat.beat, "due_ms": beat.due_ms}
+            event = Event({"event_id": event_id + 1, "kind": STEP_BEAT, "payload": {**payload}}, block.time_ms)
+            if handler is None or (changes := self._as_rules(self._execute_beat, handler, event)) is None:
+                return False
+            draft.put(beat)
+            head.append(WorldEvent(event_id + 1, block.height, "", STEP_BEAT, payload))
+            block.beat = handler.module.module_id, changes
+        block.head = head
+        return True
+
     def execute(self, block: FastBlock) -> int:
         """Execute a block's next actions up to the first that needs the kernel, and return how many events they had."""
+        return self._as_rules(self._execute_actions, block)
+
+    def _as_rules(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Call a function that runs rules. They can read the draft, and it may replace the current script."""
         with alone:
             previous = agentworld.script
-            reader = StateReader(self._draft)
-            calls.append(reading := Reading(reader))
-            reading.had = self._draft.rows  # no row changes during a call, so all calls can share it
+            calls.append(self._reading)
             try:
-                return self._execute(block, reading, reader)
+                return function(*arguments)
             finally:
                 calls.pop()
+                self._reading.clear()
                 agentworld.script = previous
 
-    def _execute(self, block: FastBlock, reading: Reading, reader: StateReader) -> int:  # noqa: C901, PLR0912, PLR0915
+    def _execute_beat(self, handler: Handler, event: Event) -> Changes | None:
+        script, old_state = handler.activate(), self._outputs.state_of(handler)
+        script.chance, script.draw = beat_chance(self._digest, event.payload["beat"]), 0
+        state = read(old_state)[0]
+        try:
+            script._call_rules(script._find_rules(script.events, STEP_BEAT), state, event)  # noqa: SLF001
+        except RULE_ERRORS as error:
+            self._sandbox.prepared = failure_of(handler.resident, error)
+            return None
+        if script.refusals:  # the rule has caught Refused
+            self._sandbox.prepared = failure_of(handler.resident, Refused(script.refusals[0]))
+            return None
+        return self._finish(handler, state, old_state, None)
+
+    def _execute_actions(self, block: FastBlock) -> int:  # noqa: C901, PLR0912, PLR0915
         """Run the loop of ``execute``. It is one function with local variables, because it decides the mode's speed."""
-        draft, digest, time_ms = self._draft, self._digest, block.time_ms
-        actors, stored, now = draft.actors, draft.rows, reading.now
-        store_rows, mark_unsaved = stored.update, draft.unsaved_rows.update
+        draft, digest, time_ms, reading = self._draft, self._digest, block.time_ms, self._reading
+        actors, now, unread, store = draft.actors, reading.now, reading.unread, self._outputs.store
         actions, outcomes, counts = block.actions, block.outcomes, block.counts
         current_kind, old_state, events = "", b"", 0
         route: Any = None
@@ -149,12 +226,18 @@ class Shortcut:
                 break
             agent, kind, nonce = action.agent, action.action_kind, action.nonce
             if kind != current_kind:
+                if kind == AGENT_REGISTER:
+                    if (outcome := self._register(block, action)) is None:
+                        break
+                    current_kind = ""
+                    outcomes.append(outcome)
+                    counts.append(0)
+                    events += outcome.event_count
+                    continue
                 if (route := self._route_of(kind)) is None:
                     break
-                current_kind, rule, old_state = kind, route.rule, self._state_of(route)
-                trigger = _CurrentAction(kind, time_ms)
-                script = agentworld.script = route.script
-                script.cause, script.refusals, script.emits, script.removed = "", [], [], {}
+                current_kind, rule, old_state = kind, route.rule, self._outputs.state_of(route)
+                trigger, script = _CurrentAction(kind, time_ms), route.activate()
                 script.rule = route.first_rule
                 block.modules[kind] = route.module.module_id
             actor_id = agent.actor_id
@@ -166,13 +249,15 @@ class Shortcut:
             count = actor.count
 
             now.clear()
+            if unread:
+                unread.clear()
             reading.last_row = ""
             script.chance = actor.chance_prefix + b"%d\0" % count
             script.draw = 0
             trigger.source, trigger.actor = action, actor_id
             if action.payload_cbor is not NO_PAYLOAD or trigger.payload:
                 trigger.payload = asking(read(action.payload_cbor)[0], _MissingField)
-            state = {} if old_state is _EMPTY_STATE else read(old_state)[0]
+            state = {} if old_state is EMPTY_STATE else read(old_state)[0]
             try:
                 result = rule(state, trigger)
             except RULE_ERRORS as error:
@@ -183,45 +268,81 @@ class Shortcut:
             if script.refusals:
                 outcome = script.refusals[0][:MAX_NOTES]
                 script.refusals, script.emits, script.removed = [], [], {}
-                events += 1
-            else:
-                rows: Rows = {}
-                is_update = True  # whether the rule has only changed existing rows of its own, within their limit
-                for key, row in now.items():
-                    data = write(row, NESTING)
-                    try:
-                        old = stored[key]
-                    except KeyError:  # the rule has written the row without reading it
-                        old = draft.row(key)
-                    if row is None or old is None or data is None:  # deleted, new, or not plain data
-                        if row is not None or old is not None:
-                            rows[key], is_update = data, False
-                    elif data != old:
-                        rows[key] = data
-                        if len(data) > MAX_ROW_BYTES:
-                            is_update = False
-                if reader.used:  # only then can the rule have seen, and changed in place, data that is not its own
-                    reader.used = False
-                    is_update = is_update and all(key.startswith(route.prefix) for key in rows)
-                data = old_state if old_state is _EMPTY_STATE and not state else write(state, NESTING)
-                is_plain = data == old_state and result is None and not script.emits and not script.removed
-                if is_update and is_plain and len(now) <= _MAX_CHANGED_ROWS:
-                    store_rows(rows)
-                    mark_unsaved(rows)
-                    outcome = rows
-                    events += 2 if rows else 1
-                else:
-                    outcome = self._store(route, rows, data, old_state, result, is_update=is_update)
-                    if outcome is None:
-                        self._hand_over(route, state, old_state, result)
-                        break
-                    old_state = outcome.state or old_state
-                    events += outcome.event_count
+            elif (outcome := store(route, state, old_state, result)) is None:
+                self._hand_over(route, state, old_state, result)
+                break
             outcomes.append(outcome)
             counts.append(count)
             actor.count = count + 1
             actor.next_nonce = nonce + 1
+            if type(outcome) is dict:
+                events += 2 if outcome else 1
+            elif type(outcome) is Changes:
+                old_state = outcome.state or old_state
+                events += outcome.event_count
+                if outcome.left:  # this saves the nonce and the counters of each agent, so they must be current
+                    self._outputs.remove_agents(outcome)
+            else:
+                events += 1
         return events
+
+    def _register(self, block: FastBlock, action: FastAction) -> Changes | None:
+        """Register a new id. Return None, and change nothing, if the kernel must decide."""
+        draft, actor_id, key_id = self._draft, action.actor_id, action.agent.signer.key_id
+        if not self._may_register or key_id in self._governance:
+            return None
+        if draft.record(AgentRecord, actor_id) or draft.record(LeftRecord, actor_id):
+            return None
+        if draft.record(NonceWindow, actor_id, key_id):
+            return None
+        try:
+            payload = check_payload(AGENT_REGISTER, read(action.payload_cbor)[0])
+        except ActionRefused:
+            return None
+        draft.mark()
+        event = WorldEvent(0, block.height, "", AGENT_REGISTERED, describe_registration(action, payload))
+        apply_in_sequence(draft, event)
+        draft.actors[actor_id] = Actor(action.agent, action.nonce + 1, {})
+        route = self._register_route
+        block.modules[AGENT_REGISTER] = "" if route is None else route.module.module_id
+        changes = Changes({}) if route is None else self._call_for_registration(route, action, payload, block.time_ms)
+        if changes is None:
+            del draft.actors[actor_id]
+            draft.undo()
+        return changes
+
+    def _call_for_registration(
+        self, route: _Route, action: FastAction, payload: Payload, time_ms: int
+    ) -> Changes | None:
+        script, old_state = route.activate(), self._outputs.state_of(route)
+        draws = self._draft.record(DrawRecord, WORLD)
+        refused = 0 if draws is None else current_count(draws.counters, NEWCOMERS)
+        script.chance, script.draw = newcomer_chance(self._digest, action.actor_id, refused), 0
+        script.rule = route.first_rule
+        trigger = _CurrentAction(AGENT_REGISTER, time_ms)
+        trigger.source, trigger.actor, trigger.payload = action, action.actor_id, asking(payload, _MissingField)
+        self._reading.clear()
+        state, result = read(old_state)[0], None
+        try:
+            result = route.rule(state, trigger)
+        except RULE_ERRORS as error:
+            if not self._note_refusal(route, AGENT_REGISTER, error):
+                return None
+        if script.refusals:  # the kernel counts a refused registration for the whole world
+            self._sandbox.prepared = encode_value({"refuse": script.refusals[0][:MAX_NOTES]})
+            return None
+        return self._finish(route, state, old_state, result)
+
+    def _finish(self, handler: Handler, state: Any, old_state: bytes, result: Any) -> Changes | None:
+        """Store the output of the rule that has just run. Return None if it was handed to the kernel instead."""
+        outcome = self._outputs.store(handler, state, old_state, result)
+        if outcome is None:
+            self._hand_over(handler, state, old_state, result)
+            return None
+        if not isinstance(outcome, Changes):
+            return Changes(outcome, event_count=2 if outcome else 1)
+        self._outputs.remove_agents(outcome)
+        return outcome
 
     def _note_refusal(self, route: _Route, kind: str, error: BaseException) -> bool:
         """Return whether an error refuses the action, as in ``Script.call``. Otherwise prepare the rule's failure."""
@@ -235,75 +356,12 @@ class Shortcut:
             return False
         return True
 
-    def _store(
-        self, route: _Route, rows: Rows, state: bytes | None, old_state: bytes, result: Any, *, is_update: bool
-    ) -> Changes | None:
-        """Store the changes of a rule and return them. Return None, and change nothing, if the kernel must decide."""
-        draft, script, module_id, now = self._draft, route.script, route.module.module_id, calls[-1].now
-        if script.removed or state is None or len(state) > MAX_STATE_BYTES:
-            return None
-        if len(rows) > _MAX_CHANGED_ROWS or len(now) > MAX_ROWS or not (is_update or self._accepts(route, rows)):
-            return None
-        emits = result_data = None
-        if result is not None and (
-            (result_data := write(result, NESTING)) is None or len(result_data) > MAX_RESULT_BYTES
-        ):
-            return None
-        if script.emits and (emits := self._encode_emits(route)) is None:
-            return None
-        event_count = 1 + len(script.emits)
-        script.emits = []
-        if state != old_state:
-            draft.put(ModuleStateRecord(state), module_id)
-            event_count += 1
-        if rows:
-            event_count += 1
-        if is_update:
-            draft.rows.update(rows)
-            draft.unsaved_rows.update(rows)
-        else:
-            rows = {key: None if now[key] is None else data for key, data in rows.items()}
-            change_rows(draft, module_id, {key[len(route.prefix) :]: data for key, data in rows.items()})
-        return Changes(rows, None if state == old_state else state, emits, result_data, event_count)
-
-    def _accepts(self, route: _Route, rows: Rows) -> bool:
-        """Return whether the kernel would certainly accept these new, changed and deleted rows."""
-        totals = self._draft.record(RowTotals, route.module.module_id) or RowTotals()
-        return totals.count + len(rows) <= route.module.limits.max_rows and all(
-            data is not None and len(data) <= MAX_ROW_BYTES and key.startswith(route.prefix)
-            for key, data in rows.items()
-        )
-
-    def _encode_emits(self, route: _Route) -> bytes | None:
-        """Encode the events of a rule. Return None if one is invalid, or if a module may receive it."""
-        emits = route.script.emits
-        data = write(emits, NESTING)
-        if data is None or len(data) > _MAX_EMITS_BYTES or len(emits) > route.module.limits.max_emits:
-            return None
-        for emitted in emits:
-            kind = emitted["kind"]
-            if type(kind) is not str:
-                return None
-            if kind not in self._unheard_kinds:
-                if not is_kind(kind) or is_kernel_kind(kind) or kind == RULE_DECISION:
-                    return None
-                if self._table.subscribers_of(POST_EVENT, (MODULE_EMITTED, kind)):
-                    return None
-                if len(self._unheard_kinds) < _MAX_CACHED:
-                    self._unheard_kinds.add(kind)
-        return data
-
-    def _hand_over(self, route: _Route, state: Any, old_state: bytes, result: Any) -> None:
+    def _hand_over(self, handler: Handler, state: Any, old_state: bytes, result: Any) -> None:
         """Prepare the output of the rule that has just run, for the kernel's call of its module."""
         try:
-            self._sandbox.prepared = encode_output(route.script._build_output(state, result, None), old_state)  # noqa: SLF001
+            self._sandbox.prepared = encode_output(handler.script._build_output(state, result, None), old_state)  # noqa: SLF001
         except Exception as error:  # noqa: BLE001 - the kernel reports it as the failure of the rule
-            self._sandbox.prepared = failure_of(route.resident, error)
-
-    def _state_of(self, route: _Route) -> bytes:
-        record = self._draft.record(ModuleStateRecord, route.module.module_id)
-        state = route.first_state if record is None or not record.state else record.state
-        return _EMPTY_STATE if state == _EMPTY_STATE else state
+            self._sandbox.prepared = failure_of(handler.resident, error)
 
     def _route_of(self, kind: str) -> _Route | None:
         if kind not in self._routes:
@@ -312,13 +370,17 @@ class Shortcut:
 
     def _find_route(self, kind: str) -> _Route | None:
         table = self._table
-        if self._is_observed or kind in BUILT_IN_ACTION_KINDS or not table.handles(kind):
+        if kind in BUILT_IN_ACTION_KINDS or not table.handles(kind) or table.subscribers_of(PRE_ACTION, (kind,)):
             return None
-        subscribers = table.subscribers_of(POST_ACTION, (kind,))
-        if len(subscribers) != 1 or table.subscribers_of(PRE_ACTION, (kind,)):
+        script = self._find_script(table.subscribers_of(POST_ACTION, (kind,)))
+        return None if script is None else _Route(kind, *script)
+
+    def _find_script(self, subscribers: Subscribers) -> tuple[ModuleManifest, ResidentScript] | None:
+        """Return the only subscriber, if it is a script whose rules can run without the kernel."""
+        if self._is_observed or len(subscribers) != 1:
             return None
         module = subscribers[0][0]
         resident = self._sandbox.scripts.get(module.wasm_hash)
         if resident is None or not resident.is_resident or resident.script.migrations is not None:
             return None
-        return _Route(kind, module, resident)
+        return module, resident

@@ -103,6 +103,7 @@ OPTIONAL_RULES = [
     ("on('{me}.plain')", "state, action", "action.actor", "2"),
     ("on('both.act')", "state, action", "action.actor", "action.time_ms % 7"),
     ("on('agent.move')", "state, action", "action.actor", "action.payload['to'][0]"),
+    ("on('agent.register')", "state, action", "action.actor", "action.payload['position'][0]"),
     ("on('agent.leave')", "state, action", "action.actor", "1"),
     ("on_event('{other}.rang')", "state, event", "event.payload['who']", "event.payload['n']"),
     ("on_event('agent.left')", "state, event", "event.payload['agent_id']", "event.id"),
@@ -122,7 +123,8 @@ def double(state, key, row):
 def create_script(rng, me, other):
     first = rng.choice(["{}", "{'n': 5}"])
     text = HEADER.format(first=first, other=other, names=NAMES) + CAUGHT_REFUSAL
-    rules = OWN_RULES + [rule for rule in OPTIONAL_RULES if rng.random() < 0.6]
+    share = rng.choice([0.1, 0.6])  # a beat or a registration skips the kernel only if the other script ignores it
+    rules = OWN_RULES + [rule for rule in OPTIONAL_RULES if rng.random() < share]
     if rng.random() < 0.05:
         rules.append(OBSERVER)
     for number, (decorator, parameters, actor, amount) in enumerate(rules):
@@ -173,18 +175,19 @@ def state_of(world, height=None):
 
 def play(rng, fast, kernel, steps):
     for _ in range(steps):
-        if rng.random() < 0.3:  # the agents that have left come back
-            fast.agents(NAMES)
-            kernel.agents(NAMES)
         start, ms = kernel.height + 1, rng.choice([0, 0, 400, 2_500])
         choices = [create_action(rng) for _ in range(rng.randrange(12))]
+        if not kernel.height or rng.random() < 0.3:  # the agents that have left come back
+            choices[:0] = [(agent, "agent.register", {"position": [agent, 0]}) for agent in range(len(NAMES))]
+        if rng.random() < 0.3:  # a new id
+            choices.insert(rng.randint(0, len(choices)), (len(NAMES), "agent.register", {"position": [1, 2]}))
         # A repeated action, and one that comes after a later one of its agent, have used nonces.
         order = [*range(len(choices)), *rng.sample(range(len(choices)), min(len(choices), rng.randrange(2)))]
         if rng.random() < 0.1:
             order.reverse()
         results = []
         for world in (fast, kernel):
-            handles = [world._create_handle(name) for name in NAMES]
+            handles = [world._create_handle(name) for name in [*NAMES, f"child-{world.name}-{start}"]]
             actions = [handles[agent].action(kind, **payload) for agent, kind, payload in choices]
             receipts = world.step([actions[index] for index in order], ms=ms)
             results.append([*map(without_error_text, [*receipts, *world.events(start=start)])])
@@ -192,7 +195,8 @@ def play(rng, fast, kernel, steps):
         if rng.random() < 0.2:  # reading the state moves data into the tree, so most steps must do without it
             assert state_of(fast) == state_of(kernel)
             name = rng.choice(NAMES)
-            assert fast.view(name) == kernel.view(name)
+            if kernel.value(f"agent/{name}"):
+                assert fast.view(name) == kernel.view(name)
         if rng.random() < 0.05:
             fast = copy.copy(fast) if rng.random() < 0.5 else pickle.loads(pickle.dumps(fast))
     assert state_of(fast) == state_of(kernel)
@@ -211,9 +215,6 @@ def test_random_scripts_and_actions_give_the_same_results_as_in_the_kernel(tmp_p
     # A fast world has no fuel, so the kernel must have enough. Both scripts together may not fit into one genesis.
     first = World(paths[0], seed=seed, fuel_limit=1_000_000_000)
     fast, kernel = first.fork("both", paths[1], fast=True), first.fork("both", paths[1])
-    for world in (fast, kernel):
-        world.agents(NAMES)
-
     fast = play(rng, fast, kernel, 60)
     assert fast.verify().state_root == kernel.state_root
 

@@ -1,0 +1,157 @@
+"""The tables of a script in a fast world, which read the cached rows of the draft directly."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from operator import itemgetter
+from typing import Any
+
+from agentworld import Rows, View, _KeysView, _SetView
+from agentworld.fast.draft import FastDraft
+from agentworld.fast.encoding import read
+from agentworld.values import Reading, added, calls
+from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.tree import MAX_KEY_BYTES
+
+
+class DraftReading(Reading):
+    """The cache of a call within a block. No row changes during a call, so ``had`` is the draft's own cache."""
+
+    world: StateReader
+
+    def __init__(self, draft: FastDraft):
+        super().__init__(StateReader(draft))
+        self.draft, self.had = draft, draft.rows
+
+    def clear(self) -> None:
+        """Forget the previous call."""
+        self.now.clear()
+        self.unread.clear()
+        self.last_row = ""
+
+
+class FastRows(Rows):
+    """A script's own table, whose frequent operations use the cache of the call directly. ``Rows`` raises all errors.
+
+    The methods repeat a few lines, because a further Python call for each row would cost several percent of an action.
+    """
+
+    def get(self, key: str, default: Any = None) -> Any:
+        try:
+            call = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().get(key, default)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
+            row = now[state_key] = None if data is None else read(data)[0]
+        return default if row is None else row
+
+    def __getitem__(self, key: str) -> Any:
+        try:
+            call = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().__getitem__(key)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
+            row = now[state_key] = None if data is None else read(data)[0]
+        if row is None:
+            raise KeyError(key)
+        return row
+
+    def setdefault(self, key: str, default: Any) -> Any:
+        try:
+            call = calls[-1]
+            call.last_row = state_key = self._prefix + key
+        except (IndexError, TypeError):
+            return super().setdefault(key, default)
+        now = call.now
+        if state_key in now:
+            row = now[state_key]
+        else:
+            try:
+                data = call.had[state_key]
+            except KeyError:
+                data = call.had[state_key] = call.world.read(state_key.encode())
+            row = now[state_key] = None if data is None else read(data)[0]
+        if row is None:
+            row = self[key] = default
+        return row
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key) is not None
+
+    def __setitem__(self, key: str, row: Any) -> None:
+        if row is not None and calls and type(key) is str:
+            state_key = self._prefix + key
+            if len(state_key) <= MAX_KEY_BYTES and state_key.isascii():
+                call = calls[-1]
+                if state_key not in call.now:
+                    call.unread.add(state_key)
+                call.now[state_key] = row
+                return
+        super().__setitem__(key, row)
+
+    def range(
+        self, first: str = "", end: str | None = None, *, reverse: bool = False, limit: int | None = None
+    ) -> Iterator[tuple[str, Any]]:
+        call = calls[-1] if calls else None
+        if type(call) is not DraftReading:  # a view, which may read an earlier state
+            return super().range(first, end, reverse=reverse, limit=limit)
+        return self._read_range(call, first, end, reverse=reverse, limit=limit)
+
+    def _read_range(
+        self, call: DraftReading, first: str, end: str | None, *, reverse: bool, limit: int | None
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the same pairs as ``Rows.range``, from the draft's list of keys instead of from pages of the tree."""
+        prefix, now, had = self._prefix, call.now, call.had
+        low, high = prefix + first, prefix[:-1] + "0" if end is None else prefix + end
+        stored = call.draft.keys_of(prefix)
+        positions = range(bisect_left(stored, low), bisect_left(stored, high))
+        keys: Iterable[str] = map(stored.__getitem__, reversed(positions) if reverse else positions)
+        if now and (new_keys := added(low, high)):
+            keys = merge(keys, reversed(new_keys) if reverse else new_keys, reverse=reverse)
+        if limit == 0:
+            return
+        prefix_length = len(prefix)
+        for key in keys:
+            call.last_row = key
+            if key in now:
+                if (row := now[key]) is None:
+                    continue
+            else:
+                row = now[key] = read(had[key])[0]  # type: ignore[arg-type]
+            yield key[prefix_length:], row
+            if limit is not None:
+                limit -= 1
+                if not limit:
+                    return
+
+    # The views of ``Rows`` call a Python function for each row.
+
+    def keys(self) -> _SetView:
+        return _KeysView(self, itemgetter(0))
+
+    def values(self) -> View:
+        return View(self, itemgetter(1))
+
+    def items(self) -> _SetView:
+        return _SetView(self, tuple)
+
+
+FastRows.__name__ = Rows.__name__  # error messages name the class
