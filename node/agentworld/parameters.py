@@ -74,6 +74,23 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
         return _replace_values(path, source, values)
 
 
+def without_values(path: Path, source: bytes) -> bytes:
+    """Return a script's source without the literal values of its parameters, or unchanged if it cannot be parsed.
+
+    Strings stay, because the build reads them as the names of tables and events.
+    """
+    try:
+        lines, tree = _parse(path, source)
+    except InvalidField:
+        return source  # the build reports the error
+    for value, _ in reversed(parameters_in(tree).values()):
+        with suppress(ValueError, TypeError):  # the value is computed
+            if not isinstance(ast.literal_eval(value), str):
+                first, last = value.lineno - 1, (value.end_lineno or value.lineno) - 1
+                lines[first : last + 1] = [lines[first][: value.col_offset] + lines[last][value.end_col_offset :]]
+    return b"\n".join(lines)
+
+
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parse(path, source)
     assignments = Counter(
