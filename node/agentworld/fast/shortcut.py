@@ -34,7 +34,6 @@ from agentworld.fast.tables import DraftReading
 from agentworld.native import RULE_ERRORS
 from agentworld.values import alone, asking, calls
 from agentworld_core.bounded_dict import BoundedDict
-from agentworld_core.codec import encode_value
 from agentworld_core.messages import WorldEvent
 from agentworld_core.world.actions import AGENT_REGISTER, check_payload
 from agentworld_core.world.errors import ActionRefused
@@ -329,7 +328,7 @@ class Shortcut:
             if not self._note_refusal(route, AGENT_REGISTER, error):
                 return None
         if script.refusals:  # the kernel counts a refused registration for the whole world
-            self._sandbox.prepared = encode_value({"refuse": script.refusals[0][:MAX_NOTES]})
+            self._hand_over(route, state, old_state, None)
             return None
         return self._finish(route, state, old_state, result)
 
@@ -358,8 +357,13 @@ class Shortcut:
 
     def _hand_over(self, handler: Handler, state: Any, old_state: bytes, result: Any) -> None:
         """Prepare the output of the rule that has just run, for the kernel's call of its module."""
+        script = handler.script
         try:
-            self._sandbox.prepared = encode_output(handler.script._build_output(state, result, None), old_state)  # noqa: SLF001
+            if script.refusals:
+                output = {"refuse": script.refusals[0][:MAX_NOTES]}
+            else:
+                output = script._build_output(state, result, None)  # noqa: SLF001
+            self._sandbox.prepared = encode_output(output, old_state)
         except Exception as error:  # noqa: BLE001 - the kernel reports it as the failure of the rule
             self._sandbox.prepared = failure_of(handler.resident, error)
 
