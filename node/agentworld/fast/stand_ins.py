@@ -73,11 +73,10 @@ class _Outline(NamedTuple):
 class _Trial(WorldScript):
     """One silent execution of a script's top level, which counts its lines and measures its global variables."""
 
-    def __init__(self, code: ScriptSource):
+    def __init__(self, path: Path, source: bytes, imports: Mapping[str, bytes]):
         self.lines = self.size = 0
-        self._files = {str(code.path.with_name(f"{name}.py")): source for name, source in code.imports.items()}
-        self._files[str(code.path)] = code.source
-        super().__init__(*code)
+        self._files = {str(path.with_name(f"{name}.py")): text for name, text in imports.items()} | {str(path): source}
+        super().__init__(path, source, imports)
 
     def _run_top_level(self) -> None:
         self._builtins["print"] = lambda *_, **__: None
@@ -110,7 +109,7 @@ def build_or_postpone(code: ScriptSource) -> GenesisModule:
     with alone:
         key = code.path, without_values(code.path, code.source), _imports_of(code)
         if (template := _templates.get(key)) is not None:
-            if template[0] == code:
+            if template[0].source == code.source:
                 return template[1]
             if (stand_in := _create_stand_in(code, *template)) is not None:
                 return stand_in
@@ -157,7 +156,7 @@ def _create_stand_in(code: ScriptSource, built: ScriptSource, module: GenesisMod
 def _find_outline(path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...]) -> _Outline | None:
     """Run the top level of a script. Return None if it fails or takes long, and leave the error to the build."""
     try:
-        trial = _Trial(ScriptSource(path, source, dict(imports)))
+        trial = _Trial(path, source, dict(imports))
     except (*RULE_ERRORS, _TooMuchWork):
         return None
     kinds: dict[str, Any] = {**trial.kinds()}
