@@ -153,3 +153,17 @@ def test_rows_that_were_only_read_are_not_copied(farm, monkeypatch):
     monkeypatch.setattr(FastChain, "_open_shortcut", lambda _: None)
     monkeypatch.delattr("agentworld.values.kept")
     assert ada.act("farm.scan").ok
+
+
+@pytest.mark.slow
+def test_payload_is_checked_unless_its_types_make_it_valid(tmp_path):
+    (path := tmp_path / "gate.py").write_text(
+        "from typing import Literal\nfrom agentworld import on\n"
+        "@on('gate.open')\ndef open_(state, action, width: int): pass\n"
+        "@on('gate.paint')\ndef paint(state, action, color: Literal['red']): pass\n"
+    )
+    world = World(path, strict=True, fast=True)
+    ada = world.agent("ada")
+    actions = [ada.action("gate.open", **payload) for payload in ({"width": 1}, {"width": True}, {}, {"depth": 1})]
+    actions += [ada.action("gate.paint", color=color) for color in ("red", "blue")]
+    assert [receipt.ok for receipt in world.step(actions)] == [True, False, False, False, True, False]
