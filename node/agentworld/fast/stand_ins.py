@@ -20,7 +20,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import sys
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
@@ -37,20 +37,21 @@ from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module, manifest_of, split_modules
 from agentworld_core.signing import Signer, add_signature
+from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.sandbox import DESCRIPTION, INITIAL_STATE, custom_section, initial_state
 
 CODE_PREFIXES = ("world", "artifact", "module/")
 """The start of the state keys whose values depend on the code of the modules."""
 
 _MARK = b"agentworld.stand-in"
-_TRAPPING_CODE = (
+_DECLARATIONS = (
     b"\0asm\x01\0\0\0"
     b"\x01\x0c\x02\x60\x01\x7f\x01\x7f\x60\x02\x7f\x7f\x01\x7e"  # the types of alloc and of an entry
     b"\x03\x03\x02\x00\x01"  # one function of each type
     b"\x05\x03\x01\x00\x01"  # one page of memory
-    b"\x07\x29\x04\x06memory\x02\x00\x05alloc\x00\x00\x06reduce\x00\x01\x0breduce_rule\x00\x01"  # the exports
-    b"\x0a\x09\x02\x03\x00\x00\x0b\x03\x00\x00\x0b"  # both functions execute "unreachable"
 )
+_BODIES = b"\x0a\x09\x02\x03\x00\x00\x0b\x03\x00\x00\x0b"  # both functions execute "unreachable"
+_CUSTOM_SECTION, _EXPORT_SECTION = 0, 7
 _MAX_LINES = 100_000
 """The most lines that a top level may execute. Tracing a longer one would take as long as building the script."""
 _SPARE_LINES = 100
@@ -126,7 +127,7 @@ def build_postponed(chain: FastChain, codes: Mapping[str, ScriptSource], governo
     genesis, artifacts = chain.genesis, dict[str, str]()
     modules = [*genesis.modules]
     for index, module in enumerate(split_modules(genesis.modules)[0]):
-        if module.code.startswith(_TRAPPING_CODE) and (old := content_id(module.code)) in codes:
+        if custom_section(module.code, _MARK) and (old := content_id(module.code)) in codes:
             code = build_module(codes[old], native=False).code
             modules[index], artifacts[old] = _with_code(module, code), content_id(code)
     if artifacts:
@@ -145,11 +146,12 @@ def _create_stand_in(code: ScriptSource, built: ScriptSource, module: GenesisMod
         return None
     if new.lines > old.lines + _SPARE_LINES or new.size > old.size + _SPARE_BYTES:
         return None
-    stand_in = _TRAPPING_CODE + _encode_section(DESCRIPTION, custom_section(module.code, DESCRIPTION))
-    stand_in += _encode_section(INITIAL_STATE, new.state)
+    stand_in = _create_trapping_code(parse_manifest(manifest_of(module, "modules")).called_exports)
+    stand_in += _encode_custom(DESCRIPTION, custom_section(module.code, DESCRIPTION))
+    stand_in += _encode_custom(INITIAL_STATE, new.state)
     # The mark makes the hash unique. It also keeps the size, so that the limit on all modules of a genesis applies.
     mark = (code.path.name.encode() + code.source).ljust(len(module.code) - len(stand_in), b"\0")
-    return _with_code(module, stand_in + _encode_section(_MARK, mark))
+    return _with_code(module, stand_in + _encode_custom(_MARK, mark))
 
 
 @functools.lru_cache(maxsize=32)
@@ -173,8 +175,22 @@ def _with_code(module: GenesisModule, code: bytes) -> GenesisModule:
     return genesis_module({**manifest_of(module, "modules"), "wasm_hash": content_id(code)}, code)
 
 
-def _encode_section(name: bytes, content: bytes) -> bytes:
-    """Encode a custom section of WebAssembly. Its size is a LEB128 number that is padded to four bytes."""
-    body = bytes([len(name)]) + name + content
+def _create_trapping_code(entries: Sequence[str]) -> bytes:
+    """Return the smallest WebAssembly module that a genesis accepts with these entries."""
+    exports = [_encode_name(b"memory") + b"\x02\x00", _encode_name(b"alloc") + b"\x00\x00"]
+    exports += [_encode_name(entry.encode()) + b"\x00\x01" for entry in entries]
+    return _DECLARATIONS + _encode_section(_EXPORT_SECTION, bytes([len(exports)]) + b"".join(exports)) + _BODIES
+
+
+def _encode_name(name: bytes) -> bytes:
+    return bytes([len(name)]) + name
+
+
+def _encode_custom(name: bytes, content: bytes) -> bytes:
+    return _encode_section(_CUSTOM_SECTION, _encode_name(name) + content)
+
+
+def _encode_section(section: int, body: bytes) -> bytes:
+    """Encode a section of WebAssembly. Its size is a LEB128 number that is padded to four bytes."""
     size = len(body)
-    return bytes([0, size & 127 | 128, size >> 7 & 127 | 128, size >> 14 & 127 | 128, size >> 21]) + body
+    return bytes([section, size & 127 | 128, size >> 7 & 127 | 128, size >> 14 & 127 | 128, size >> 21]) + body
