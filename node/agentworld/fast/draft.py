@@ -8,12 +8,12 @@ something reads them there.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from agentworld_client.submit import Agent
 from agentworld_core.world.modules.randomness import MAX_COUNTERS, action_chance, current_count
-from agentworld_core.world.modules.state_records import RowRecord
+from agentworld_core.world.modules.state_records import RowCount, RowRecord, RowTotals
 from agentworld_core.world.state import AgentRecord, DrawRecord, NonceWindow, Record, StateDraft
 from agentworld_core.world.tree import Entry, Tree
 
@@ -108,6 +108,25 @@ class FastDraft(StateDraft):
             if prefix.count("/") == 3:  # a program may ask for a name with a slash, which is no table
                 self._table_keys[prefix] = keys
         return keys
+
+    def add_or_delete_rows(self, module_id: str, rows: Mapping[str, bytes | None]) -> None:
+        """Create and delete rows that are in ``rows``, by state key, and count them. This cannot be undone.
+
+        It does what ``change_rows`` of the kernel does in a world without rollbacks, but faster.
+        """
+        growth: dict[str, int] = {}
+        for key, data in rows.items():
+            self._set_row(key, data)
+            table = key.split("/", 3)[2]
+            growth[table] = growth.get(table, 0) + (-1 if data is None else 1)
+        for table, added in growth.items():
+            record = self.record(RowCount, module_id, table)
+            if count := added + (0 if record is None else record.count):
+                self.put(RowCount(count), module_id, table)
+            else:
+                self.remove(RowCount, module_id, table)
+        totals = self.record(RowTotals, module_id) or RowTotals()
+        self.put(RowTotals(totals.count + sum(growth.values()), totals.changed), module_id)
 
     def _set_row(self, key: str, data: bytes | None) -> None:
         """Change, create or delete a row that is in ``rows``."""

@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_kind
 from agentworld_core.messages import WorldEvent
 from agentworld_core.world.events import apply_in_sequence
-from agentworld_core.world.modules.apply import AGENT_LEFT, MODULE_EMITTED, Payload, change_rows
+from agentworld_core.world.modules.apply import AGENT_LEFT, MODULE_EMITTED, Payload
 from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest
 from agentworld_core.world.modules.module_table import ModuleTable
 from agentworld_core.world.modules.output import (
@@ -167,7 +167,7 @@ class OutputStore:
         if changes.state is not None:
             draft.put(ModuleStateRecord(changes.state), module_id)
         if counted:
-            change_rows(draft, module_id, {key[len(handler.prefix) :]: data for key, data in counted.items()})
+            draft.add_or_delete_rows(module_id, counted)
         draft.rows.update(changes.rows)
         draft.unsaved_rows.update(changes.rows)
 

@@ -120,12 +120,7 @@ class FastRows(Rows):
     ) -> Iterator[tuple[str, Any]]:
         """Yield the same pairs as ``Rows.range``, from the draft's list of keys instead of from pages of the tree."""
         prefix, now, had = self._prefix, call.now, call.had
-        low, high = prefix + first, prefix[:-1] + "0" if end is None else prefix + end
-        stored = call.draft.keys_of(prefix)
-        positions = range(bisect_left(stored, low), bisect_left(stored, high))
-        keys: Iterable[str] = map(stored.__getitem__, reversed(positions) if reverse else positions)
-        if now and (new_keys := added(low, high)):
-            keys = merge(keys, reversed(new_keys) if reverse else new_keys, reverse=reverse)
+        keys = self._find_keys(call, first, end, reverse=reverse)
         if limit == 0:
             return
         prefix_length = len(prefix)
@@ -142,16 +137,48 @@ class FastRows(Rows):
                 if not limit:
                     return
 
+    def _read_values(self, call: DraftReading) -> Iterator[Any]:
+        """Yield all rows. A rule that steps a population spends much of its time here, so this builds no pairs."""
+        now, had = call.now, call.had
+        for key in self._find_keys(call, "", None, reverse=False):
+            call.last_row = key
+            if key not in now:
+                now[key] = row = read(had[key])[0]  # type: ignore[arg-type]
+                yield row
+            elif (row := now[key]) is not None:
+                yield row
+
+    def _find_keys(self, call: DraftReading, first: str, end: str | None, *, reverse: bool) -> Iterable[str]:
+        """Return the state keys of a range, including those that the call has added or deleted."""
+        prefix = self._prefix
+        low, high = prefix + first, prefix[:-1] + "0" if end is None else prefix + end
+        stored = call.draft.keys_of(prefix)
+        positions = range(bisect_left(stored, low), bisect_left(stored, high))
+        keys: Iterable[str] = stored
+        if reverse or len(positions) < len(stored):  # a slice would make reading one row of a large range slow
+            keys = map(stored.__getitem__, reversed(positions) if reverse else positions)
+        if call.now and (new_keys := added(low, high)):
+            return merge(keys, reversed(new_keys) if reverse else new_keys, reverse=reverse)
+        return keys
+
     # The views of ``Rows`` call a Python function for each row.
 
     def keys(self) -> _SetView:
         return _KeysView(self, itemgetter(0))
 
     def values(self) -> View:
-        return View(self, itemgetter(1))
+        return _Values(self, itemgetter(1))
 
     def items(self) -> _SetView:
         return _SetView(self, tuple)
 
 
-FastRows.__name__ = Rows.__name__  # error messages name the class
+class _Values(View):
+    _rows: FastRows
+
+    def __iter__(self) -> Iterator[Any]:
+        call = calls[-1] if calls else None
+        return self._rows._read_values(call) if type(call) is DraftReading else super().__iter__()  # noqa: SLF001
+
+
+FastRows.__name__, _Values.__name__ = Rows.__name__, View.__name__  # error messages name the class
