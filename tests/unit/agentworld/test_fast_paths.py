@@ -46,6 +46,10 @@ def scan(state, action):
         seen.append([key, row])
         field["z" + key[:3]] = 1
         field.pop("zz", None)
+    for row in field.values():
+        seen.append(row)
+        field.pop("zbb", None)
+        field["zzz"] = 3
     field["c"] = field["zz"] = 2
     ranges = [field.range("b", "c"), field.range(reverse=True, limit=3), field.range(limit=0), field.range("c", "b")]
     return [seen, [list(one) for one in ranges], list(reversed(field)), list(field.values()), len(field)]
