@@ -534,7 +534,7 @@ export function contentId(bytes: Uint8Array): string;
 /**
  * Decode one CBOR value. Integers beyond 2^53 become BigInt.
  *
- * Throws if the input is truncated, has trailing bytes, or uses floats, tags or indefinite lengths.
+ * Throws if the input is truncated, has trailing bytes, or uses tags, indefinite lengths or an invalid float.
  * @param {Uint8Array} bytes
  * @returns {any}
  */

@@ -37,7 +37,10 @@ _INVALID_VALUES = (
     ("a list length in two bytes more than needed", "990000"),
     ("a half float", "f93c00"),
     ("a single float", "fa3f800000"),
-    ("a double float", "fb3ff199999999999a"),
+    ("negative zero", "fb8000000000000000"),
+    ("infinity", "fb7ff0000000000000"),
+    ("not a number in eight bytes", "fb7ff8000000000000"),
+    ("a truncated float", "fb3ff1"),
     ("not a number", "f97e00"),
     ("undefined", "f7"),
     ("an unassigned simple value", "e0"),
@@ -86,7 +89,7 @@ def refusal_vectors(world: SmallWorld) -> Iterator[dict[str, Any]]:
     yield _refusal_vector(
         "vote", _encode_with_field(world.polka[0], "block_hash", ""), "an empty text where null or a content id belongs"
     )
-    yield _refusal_vector("event", _encode_with_field(world.execution.events[0], "payload", 1.5), "a float in data")
+    yield _refusal_vector("event", _encode_with_field(world.execution.events[0], "tick", 1.5), "a float as the tick")
     unsorted = encode(WorldEvent(1, 1, "", "sample", {"a": 1, "b": 2})).replace(
         b"\x61a\x01\x61b\x02", b"\x61b\x02\x61a\x01"
     )

@@ -109,6 +109,7 @@ def _plain_values() -> Iterator[Any]:
     """Yield the schemaless values for which the file has vectors."""
     for items in (EVERY_KIND_OF_DATA[name] for name in ("int", "neg", "text", "bytes")):
         yield from items
+    yield from (1.1, -0.5, 5e-324, 1.7976931348623157e308)
     yield from (None, True, False, [], {}, [1, 2], ["a1", "a2"], list(range(24)))
     yield {"b": 1, "a": 2, "aa": 0, "": 3, "é": 4, "z": 5}
     yield EVERY_KIND_OF_DATA

@@ -28,6 +28,7 @@ pub const FALSE: u64 = 20;
 pub const TRUE: u64 = 21;
 pub const NULL: u64 = 22;
 pub const NULL_BYTE: u8 = 0xf6;
+pub const FLOAT_BYTE: u8 = 0xfb;
 
 /// The maximum nesting depth of lists and maps. Python's limit is slightly higher.
 const MAX_NESTING: usize = 20;
@@ -52,6 +53,17 @@ pub fn write_head(out: &mut Vec<u8>, major: u8, argument: u64) {
             out.extend(argument.to_be_bytes());
         }
     }
+}
+
+/// Writes a float in its only encoding, which has eight bytes. Falls back for NaN and infinity.
+#[inline]
+pub fn write_float(out: &mut Vec<u8>, number: f64) -> FastResult<()> {
+    if !number.is_finite() {
+        return Err(Abort::Fallback);
+    }
+    out.push(FLOAT_BYTE);
+    out.extend((number + 0.0).to_be_bytes()); // the sum turns -0.0 into 0.0
+    Ok(())
 }
 
 /// A cursor over encoded data. It accepts only the shortest encoding of each head, and limits the use of containers.
@@ -100,6 +112,14 @@ impl<'a> Reader<'a> {
         if value < minimum { Err(Abort::Fallback) } else { Ok((major, value)) }
     }
 
+    /// Reads the next item, whose first byte must be `FLOAT_BYTE`. Falls back for NaN, infinity and -0.0.
+    #[inline]
+    pub fn float(&mut self) -> FastResult<f64> {
+        let bytes = self.take(9)?[1..].try_into().map_err(|_| Abort::Fallback)?;
+        let number = f64::from_be_bytes(bytes);
+        if number.is_finite() && number.to_bits() != (-0.0f64).to_bits() { Ok(number) } else { Err(Abort::Fallback) }
+    }
+
     fn take(&mut self, length: usize) -> FastResult<&'a [u8]> {
         let end = self.offset.checked_add(length).ok_or(Abort::Fallback)?;
         let bytes = self.data.get(self.offset..end).ok_or(Abort::Fallback)?;
@@ -141,6 +161,9 @@ impl<'a> Reader<'a> {
 
     /// Skips the next item, including all items nested in it.
     pub fn skip(&mut self) -> FastResult<()> {
+        if self.peek() == Some(FLOAT_BYTE) {
+            return self.float().map(drop);
+        }
         let count = match self.head()? {
             (BYTES | TEXT, length) => return self.content(length).map(drop),
             (LIST, count) => self.open(count)?,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyList, PyString, PyTuple, PyType};
 
 use crate::cbor::{self, Abort, FastResult, Reader};
 use crate::instances::Instances;
@@ -233,6 +233,9 @@ impl Schema {
 pub fn decode_value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> FastResult<Bound<'py, PyAny>> {
     if depth > MAX_DEPTH {
         return Err(Abort::Fallback);
+    }
+    if reader.peek() == Some(cbor::FLOAT_BYTE) {
+        return Ok(PyFloat::new(py, reader.float()?).into_any());
     }
     let (major, argument) = reader.head()?;
     match major {

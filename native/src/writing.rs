@@ -1,7 +1,7 @@
 //! Encodes messages and schemaless data as canonical CBOR.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyBytes, PyDict, PyInt, PyList, PyString, PyTuple};
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 
 use crate::cbor::{self, write_head, Abort, FastResult};
 use crate::messages::{Form, Schema, MAX_DEPTH};
@@ -131,6 +131,8 @@ pub fn encode_value(item: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: isize) ->
         write_head(out, major, argument);
     } else if let Ok(map) = item.cast_exact::<PyDict>() {
         write_map(map, out, depth)?;
+    } else if let Ok(number) = item.cast_exact::<PyFloat>() {
+        cbor::write_float(out, number.value())?;
     } else if let Ok(items) = item.cast_exact::<PyList>() {
         write_head(out, cbor::LIST, items.len() as u64);
         for item in items {

@@ -11,6 +11,7 @@ from agentworld.views import view_of
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.rule_failures import RuleFailedWarning
 from agentworld_client.submit import Agent
+from agentworld_client.util.numpy_values import to_builtin
 from agentworld_core.codec import Value
 from agentworld_core.ids import is_kind
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope, Receipt
@@ -56,7 +57,7 @@ class WorldAgent:
     def action(self, kind: str, /, **payload: Value) -> ActionEnvelope:
         """Return a signed action without executing it. Pass the actions of many agents to ``World.step`` together.
 
-        NumPy's integers, strings and arrays in the payload are converted to Python's.
+        NumPy's numbers, strings and arrays in the payload are converted to Python's.
         """
         return self._agent.act(kind, to_builtin(payload))
 
@@ -80,22 +81,6 @@ class FastWorldAgent(WorldAgent):
         action.timestamp_ms, action.world_id = self._chain.state.time_ms, agent.world_id
         action.nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - signed actions use the same sequence
         return action  # type: ignore[return-value]
-
-
-def to_builtin(value: Any) -> Any:
-    """Return a value with its NumPy scalars and arrays replaced by Python's types, without importing NumPy."""
-    try:
-        return _convert_numpy(value)
-    except RecursionError:
-        return value  # the encoder reports a value that is nested too deeply or contains itself
-
-
-def _convert_numpy(value: Any) -> Any:
-    if type(value) is dict:
-        return {_convert_numpy(key): _convert_numpy(item) for key, item in value.items()}
-    if type(value) in (list, tuple):
-        return [_convert_numpy(item) for item in value]
-    return value.tolist() if type(value).__module__ == "numpy" and hasattr(value, "tolist") else value
 
 
 def _encode_payload(payload: dict[str, Value]) -> bytes | None:

@@ -18,7 +18,7 @@ from typing import Any
 from agentworld.values import alone
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
-from agentworld_core.world.payloads import TYPES, fits, meaning
+from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
 
 # The name of each type in error messages.
 _TYPE_NAMES = {
@@ -99,7 +99,9 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         annotation = _without_final(declared)
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
         value, field = values[name], f"{name} of {path.name}"
-        # Schemas have neither floats nor unions, so only the annotation shows that RATE: float | None = 1 takes 0.5.
+        if declares_float(schema) and "enum" not in schema:
+            schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
+        # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
         types = [] if schema or annotation is None else _scalar_types(annotation)
         new = repr(_convert_value(value, default, field, schema=schema, types=types))
         if new != repr(default):  # an unchanged value must build to the same module

@@ -38,6 +38,7 @@ from agentworld_client.player import (
 from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
 from agentworld_client.submit import Agent
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
+from agentworld_client.util.numpy_values import to_builtin
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -162,6 +163,7 @@ class ConnectedAgent:
         ``code`` for the reason, if the action is refused. Raises OutcomeUnknown if no gateway reports the outcome in
         time.
         """
+        payload = to_builtin(payload)
         if reason := await self.client.refusal(kind, payload):
             raise ActionNotTaken("denied", reason)
         return await self.submit(self.agent.act(kind, payload))

@@ -52,7 +52,7 @@ def _describe_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
     """Return the description that is embedded in a module's code, completed from its manifest."""
     text = custom_section(code, DESCRIPTION) or b"{}"
     try:
-        declared = read_json(text, "description")
+        declared = read_json(text, "description", floats=True)
     except InvalidField:  # governance has approved the module despite its malformed description
         # Without this key, players would be shown the state that the view is meant to hide.
         declared = {"view": True} if re.search(rb'"view"\s*:\s*true', text) else {}
@@ -128,7 +128,7 @@ def _example_value(schema: Mapping[str, Any]) -> Any:
     """Return a simple value that satisfies a schema."""
     type_name = None if "enum" in schema else schema.get("type")
     match type_name[0] if isinstance(type_name, list) else type_name:
-        case "integer":
+        case "integer" | "number":
             return max(schema.get("minimum", 1), min(schema.get("maximum", 1), 1))
         case "array":
             return [_example_value(schema.get("items", {}))] * schema.get("minItems", 0)

@@ -10,7 +10,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 
-_JSON_SCALARS = frozenset({str, int, bool, type(None)})
+_JSON_SCALARS = frozenset({str, int, float, bool, type(None)})
 
 
 def document(value: Any) -> Any:

@@ -89,7 +89,7 @@ def audience_of(fields: Any) -> list[Any] | None:
     other list makes the event private, so that ``to=[None]`` reaches nobody instead of everybody.
     """
     recipients = fields.get("to") if isinstance(fields, dict) else None
-    if not isinstance(recipients, list) or (recipients and all(type(item) is int for item in recipients)):
+    if not isinstance(recipients, list) or (recipients and all(type(item) in (int, float) for item in recipients)):
         return None
     return recipients
 

@@ -29,7 +29,7 @@ from agentworld_core.codec import (
     Value,
     bytes_up_to,
     decode,
-    decode_value,
+    decode_without_floats,
     encode_value,
     items_up_to,
     message,
@@ -532,7 +532,7 @@ def genesis_module(manifest: Mapping[str, Value], code: bytes) -> GenesisModule:
 def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
     """Decode the manifest of a genesis module. Raises InvalidField for ``field`` if it is not an encoded map."""
     try:
-        manifest = decode_value(module.manifest_cbor, limit=MAX_MANIFEST_BYTES)
+        manifest = decode_without_floats(module.manifest_cbor, limit=MAX_MANIFEST_BYTES)
     except MalformedEncoding as error:
         raise InvalidField(f"is not an encoded document: {error.message}", field=field) from error
     if not isinstance(manifest, dict):

@@ -23,7 +23,7 @@ else:
     _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
-INTERFACE = 8
+INTERFACE = 9
 _ACTION_SCHEMA_NUMBER = 1
 
 

@@ -8,6 +8,7 @@ keys, and numbers that cannot be represented exactly are rejected.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
@@ -89,7 +90,7 @@ def parse_json(text: str | bytes, *, field: str, parse_float: FloatParser | None
     """Parse a text that holds exactly one JSON document. Raises InvalidField with the line, column and a remedy.
 
     Integers must fit in 64 bits. ``parse_float`` converts all other numbers, and may raise ValueError. Without it such
-    numbers are rejected, because the ledger cannot store them.
+    numbers are rejected. Pass ``parse_finite`` for the values of rules.
     """
     text = text if isinstance(text, str) else decode_text(text, field=field)
     start = _skip_space(text, 0)
@@ -117,6 +118,14 @@ def parse_json_stream(
         value, end = _read_value(text, start, field, parse_float)
         yield line, value
         start = _skip_space(text, end)
+
+
+def parse_finite(digits: str) -> float:
+    """Convert a JSON number to a float. Raises ValueError if it is too large, as 1e999 is."""
+    number = float(digits)
+    if not math.isfinite(number):
+        raise _UnsupportedValue
+    return number
 
 
 def _skip_space(text: str, start: int) -> int:

@@ -6,6 +6,7 @@
  *
  * The functions named rules_* here and in the other C files are called from micropython.patch. Most of them make
  * MicroPython behave like CPython. */
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -254,6 +255,11 @@ mp_obj_t rules_defaults(const mp_obj_type_t *type) {
 /* ---- A codec for the subset of CBOR that wasm-1 uses */
 
 typedef struct { const uint8_t *at, *end; } reader;
+typedef union { uint64_t bits; double number; } float_bits;
+
+/* Whether a float can be stored. A script's initial state may have floats. In a call, the context has the field
+ * `floats` only from protocol version 5 on, and earlier worlds must get the error that they have always got. */
+static bool keeps_floats = true;
 
 static uint8_t read_byte(reader *r) {
   if (r->at >= r->end) __builtin_trap();
@@ -283,7 +289,10 @@ static mp_obj_t new_int(int64_t n) {
 void rules_add(mp_map_t *map, mp_obj_t key, mp_obj_t value); /* dict.c */
 static mp_obj_t decode(reader *r) {
   uint8_t head = read_byte(r);
-  if (head >> 5 == 7) return head == 0xf6 ? mp_const_none : mp_obj_new_bool(head == 0xf5);
+  if (head >> 5 == 7) {
+    if (head == 0xfb) return mp_obj_new_float((float_bits){.bits = read_argument(r, 27)}.number);
+    return head == 0xf6 ? mp_const_none : mp_obj_new_bool(head == 0xf5);
+  }
   uint64_t n = read_argument(r, head & 31);
   if (head >> 5 > 3 && n > (uint64_t)(r->end - r->at)) __builtin_trap();
   switch (head >> 5) {
@@ -335,6 +344,18 @@ static const char *format_path(int depth) {
   }
   return vstr_null_terminated_str(&text);
 }
+static void encode_float(writer *w, double number, int depth) {
+  if (!keeps_floats)
+    mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("%sa float cannot be kept; use // or round() to get an int"),
+                      format_path(depth));
+  if (!isfinite(number))
+    mp_raise_msg_varg(&mp_type_ValueError, MP_ERROR_TEXT("%sa float that is kept must be finite, not %s"),
+                      format_path(depth), isnan(number) ? "nan" : number < 0 ? "-inf" : "inf");
+  uint64_t bits = number == 0 ? 0 : (float_bits){.number = number}.bits; /* -0.0 is stored as 0.0 */
+  uint8_t bytes[9] = {0xfb};
+  for (int i = 8; i; i--, bits >>= 8) bytes[i] = (uint8_t)bits;
+  write_bytes(w, bytes, sizeof bytes);
+}
 static void encode(writer *w, mp_obj_t v, int depth) {
   if (depth > MAX_DEPTH) mp_raise_ValueError(MP_ERROR_TEXT("a value that is kept may be nested 16 deep"));
   if (v == mp_const_none) return write_bytes(w, "\xf6", 1);
@@ -362,6 +383,7 @@ static void encode(writer *w, mp_obj_t v, int depth) {
     write_head(w, mp_obj_is_str(v) ? 3 : 2, size);
     return write_bytes(w, s, size);
   }
+  if (mp_obj_is_float(v)) return encode_float(w, mp_obj_float_get(v), depth);
   if (mp_obj_is_type(v, &mp_type_list) || mp_obj_is_type(v, &mp_type_tuple)) {
     size_t n;
     mp_obj_t *items;
@@ -394,9 +416,6 @@ static void encode(writer *w, mp_obj_t v, int depth) {
     m_free(pairs);
     return;
   }
-  if (mp_obj_is_float(v))
-    mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("%sa float cannot be kept; use // or round() to get an int"),
-                      format_path(depth));
   mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("%sa value of type %s cannot be kept"), format_path(depth),
                     mp_obj_get_type_str(v));
 }
@@ -883,6 +902,7 @@ static mp_obj_t decode_input(reader *r, const char *const *wanted) {
     const char *name = (const char *)read_bytes(r, size), *const *w = wanted;
     while (*w && (strlen(*w) != size || memcmp(*w, name, size))) w++;
     if (!*w) {
+      if (size == 6 && !memcmp(name, "floats", 6)) keeps_floats = true;
       skip(r);
       continue;
     }
@@ -903,7 +923,7 @@ EXPORT(reduce) uint64_t reduce(const uint8_t *at, uint32_t size) {
     __builtin_trap();
   }
   reader r = {at, at + size};
-  in_call = true;
+  in_call = true, keeps_floats = false;
   mp_obj_t output = mp_call_function_1(call_script, decode_input(&r, INPUT_FIELDS));
   writer w = {0}, state = {0};
   mp_map_elem_t *new_state =
@@ -919,6 +939,9 @@ EXPORT(reduce) uint64_t reduce(const uint8_t *at, uint32_t size) {
   nlr_pop();
   return pack_buffer(&w);
 }
+
+/* The manifest names this export to declare that the module can decode floats. It is never called. */
+EXPORT(accepts_floats) uint64_t accepts_floats(uint32_t unused_address, uint32_t unused_size) { return 0; }
 
 const rules_frame *rules_innermost_frame;
 

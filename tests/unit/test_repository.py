@@ -135,6 +135,8 @@ def nondeterminism(node: ast.AST) -> Iterator[str]:
 def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
     # These calls are in __hash__ methods and do not affect any ordering.
     allowed = {f"node/agentworld_core/{name}.py: a call of hash" for name in ("world/tree", "dataclass")}
+    # These calls only convert a client's number, which is rounded in the same way on every machine.
+    allowed |= {f"node/agentworld_core/{name}.py: a call of float" for name in ("text_input", "world/payloads")}
     found = {
         f"{path.relative_to(ROOT)}: {what}"
         for path, nodes in parsed("node/agentworld_core")

@@ -85,8 +85,9 @@ class _Route:
         self._accepted: set[bytes] = set()
         self.rule: Callable[[Any, Any], Any] = self._call_all
         self.first_rule = self._rules[0][1]
-        if len(self._rules) == 1:
-            self.rule = self._call_with_fields if kind in self.script.payloads else self.first_rule
+        declaration = self.script.payloads.get(kind)
+        if len(self._rules) == 1 and not (declaration and declaration[2]):  # float fields are converted in each call
+            self.rule = self._call_with_fields if declaration else self.first_rule
 
     def _call_all(self, state: Any, action: _CurrentAction) -> Any:
         return self.script._call_rules(self._rules, state, action)  # noqa: SLF001

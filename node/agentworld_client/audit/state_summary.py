@@ -124,7 +124,7 @@ def _statistics(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
         if type(value) is dict:
             for name in sorted(value, key=lambda name: type(value[name]) is dict):
                 add_numbers(value[name], (*path, name), side)
-        elif type(value) is int and (path in fields or len(fields) < MAX_NUMERIC_FIELDS):
+        elif type(value) in (int, float) and (path in fields or len(fields) < MAX_NUMERIC_FIELDS):
             pair = fields.setdefault(path, [None, None])
             count, total, smallest, largest = pair[side] or (0, 0, value, value)
             pair[side] = count + 1, total + value, min(smallest, value), max(largest, value)

@@ -41,7 +41,7 @@ _ENUM_VALUE = re.compile(r'[^"\\\x00-\x1f]{1,200}')
 # Clients hold limits as floats, which lose digits from here on.
 _MAX_EXACT_INTEGER = 2**53
 _LIMITS = ("minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems")
-_TYPE_NAMES = {str: "string", int: "integer", bool: "boolean"}
+_TYPE_NAMES = {str: "string", int: "integer", float: "number", bool: "boolean"}
 
 
 class PortableSchema:
@@ -230,7 +230,7 @@ def _parse_json(text: str) -> Any:
 def _parse_number(text: str) -> float:
     """Parse a JSON float, and return it as an int if it is whole, because JSON Schema counts 3.0 as an integer.
 
-    A very large float stays a float, because it may have lost digits.
+    A field of the type ``number`` converts it back. A very large float stays a float, because it may have lost digits.
     """
     number = float(text)
     return int(number) if number.is_integer() and abs(number) < _MAX_EXACT_INTEGER else number

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from agentworld_core.codec import U64, Hash, Id, decode_value, items_up_to, message
+from agentworld_core.codec import U64, Hash, Id, decode_without_floats, items_up_to, message
 from agentworld_core.consensus.equivocation import check_equivocation
 from agentworld_core.errors import (
     AgentWorldError,
@@ -61,7 +61,7 @@ def check_format(data: bytes) -> None:
     This works even if the other fields of the header are unknown. Malformed data is ignored here.
     """
     try:
-        fields = decode_value(data)
+        fields = decode_without_floats(data)
     except AgentWorldError:
         return
     if isinstance(fields, list) and fields[:1] == [ArchiveHeader.SCHEMA_NUMBER]:  # type: ignore[attr-defined]

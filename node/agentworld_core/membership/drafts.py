@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TypeVar
 
-from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number, schema_table
+from agentworld_core.codec import decode, decode_without_floats, encode, encode_value, schema_number, schema_table
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.membership.directory import check_proposal, governance_changed, is_shared, usable_governance
@@ -314,7 +314,7 @@ def _signed_names(draft: Draft) -> dict[str, str]:
 def read_draft(data: bytes, *, file: str) -> Draft:
     """Parse a draft file, and drop any invalid signatures. Raises InvalidField if the data is not a valid draft."""
     try:
-        content = decode_value(data)
+        content = decode_without_floats(data)
         if not isinstance(content, dict):
             raise InvalidField("the content is not a map")
         kind = schema_table().get(schema_number(content["document"]) or 0)

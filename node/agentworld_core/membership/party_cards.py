@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from agentworld_core.codec import Value, decode, decode_value, encode, encode_value
+from agentworld_core.codec import Value, decode, decode_without_floats, encode, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import digest
@@ -171,7 +171,7 @@ def _decode_token(prefix: str, text: str) -> Any:
     # A reply may have a damaged card above an intact quoted one. Taking the quoted card would name the wrong party.
     if not words or not all(word.startswith(start) for word in words for start in damaged):
         raise InvalidField("it is truncated or has been modified")
-    return decode_value(next(iter(words.values())))
+    return decode_without_floats(next(iter(words.values())))
 
 
 def _find_checksummed_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | None:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 # and the words before and after a limit in messages.
 TYPES: dict[str, tuple[Any, ...]] = {
     "integer": (int, "a whole number", "minimum", "maximum", "from", ""),
+    "number": (float, "a number", "minimum", "maximum", "from", ""),
     "string": (str, "text", "minLength", "maxLength", "of", " characters"),
     "array": (list, "a list", "minItems", "maxItems", "of", " items"),
     "boolean": (bool, "true or false", "", "", "", ""),
@@ -65,7 +66,8 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
     """Return whether a value matches a schema, including its limits and the items of a list or an object."""
     if "enum" in schema:
         # compare the types too, because 1 == True
-        return (type(value), value) in [(type(choice), choice) for choice in schema["enum"]]
+        choices = [(type(choice), choice) for choice in schema["enum"]]
+        return (type(value), value) in choices or (type(value) is int and (float, value) in choices)
     type_name = schema.get("type")
     if type(type_name) is list:
         if value is None:
@@ -74,9 +76,9 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
     if type_name not in TYPES:
         return True
     python_type, _, min_keyword, max_keyword, _, _ = TYPES[type_name]
-    if type(value) is not python_type:
+    if type(value) is not python_type and not (python_type is float and type(value) is int):
         return False
-    if python_type is int:
+    if python_type is int or python_type is float:
         size = value
     elif min_keyword:
         size = len(value)
@@ -89,9 +91,50 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
         return True
     items = value if python_type is list else value.values()
     item_type = item_schema.get("type")
-    if len(item_schema) == 1 and item_type in ("integer", "string", "boolean"):
-        return set(map(type, items)) <= {TYPES[item_type][0]}  # a call for each item would use up the fuel
+    if len(item_schema) == 1 and item_type in ("integer", "number", "string", "boolean"):
+        allowed = {int, float} if item_type == "number" else {TYPES[item_type][0]}
+        return set(map(type, items)) <= allowed  # a call for each item would use up the fuel
     return all(fits(item_schema, item) for item in items)
+
+
+def float_fields(schema: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the schemas of the payload fields that declare a float at any depth, by name."""
+    return {name: field for name, field in schema.get("properties", {}).items() if declares_float(field)}
+
+
+def declares_float(schema: Mapping[str, Any]) -> bool:
+    """Return whether a schema has the type ``number`` or a float among its choices, at any depth."""
+    if "enum" in schema:
+        return float in [type(choice) for choice in schema["enum"]]
+    item_schema = _item_schema(schema)
+    return declares_float(item_schema) if item_schema else schema.get("type") in ("number", ["number", "null"])
+
+
+def with_floats(fields: Mapping[str, Any], payload: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a valid payload with floats instead of integers wherever its ``float_fields`` declare them.
+
+    JSON from JavaScript or from a language model cannot tell 1.0 from 1. A default such as ``speed: float = 1`` is
+    converted too.
+    """
+    converted = dict(payload)
+    for name, schema in fields.items():
+        if name in payload or "default" in schema:
+            converted[name] = _to_floats(schema, payload.get(name, schema.get("default")))
+    return converted
+
+
+def _to_floats(schema: Mapping[str, Any], value: Any) -> Any:
+    if type(value) is int:
+        is_choice = "enum" in schema and (int, value) in [(type(choice), choice) for choice in schema["enum"]]
+        return value if is_choice else float(value)
+    if "enum" in schema or type(value) not in (list, dict):
+        return value
+    item_schema = _item_schema(schema)
+    if type(value) is dict:
+        return {key: _to_floats(item_schema, item) for key, item in value.items()}
+    if item_schema.get("type") == "number":
+        return list(map(float, value))  # a call for each item would use up the fuel
+    return [_to_floats(item_schema, item) for item in value]
 
 
 def meaning(schema: Mapping[str, Any]) -> str:

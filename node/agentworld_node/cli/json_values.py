@@ -11,7 +11,7 @@ from typing import Any
 
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
-from agentworld_core.text_input import parse_json
+from agentworld_core.text_input import parse_finite, parse_json
 
 HEX = "$hex"
 CBOR = "$cbor"
@@ -23,7 +23,7 @@ _REQUOTED = {"\\'": "'", '"': '\\"'}
 
 def parse(text: str | bytes, *, field: str) -> Value:
     """Parse JSON text into a CBOR value. Raises InvalidField if the value has no deterministic encoding."""
-    document = parse_json(text, field=field)
+    document = parse_json(text, field=field, parse_float=parse_finite)
     try:
         value = _from_json(document)
         encode_value(value)

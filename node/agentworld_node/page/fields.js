@@ -40,7 +40,8 @@ function createInput(name, schema, value, isRequired) {
   else if (typeof value === "string" && !isText(value)) initialText = toJson(value);
   else initialText = toDisplayText(value);
   const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
-  if (type === "integer")
+  if (type === "number") element.step = "any";
+  if (type === "integer" || type === "number")
     Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
   else element.placeholder = { array: '["JSON", "array"]', object: '{"key": "value"}' }[type] ?? "";
   // For a field that is required or has a default, an empty input means null or "" if the type allows that.
@@ -52,6 +53,7 @@ function createInput(name, schema, value, isRequired) {
     const text = element.value;
     if (text === "") return emptyValue;
     if (isText(text)) return text;
+    if (type === "number") return element.valueAsNumber;
     if (type !== "integer") return parseJson(name, text);
     return /^-?\d+$/.test(text) ? BigInt(text) : element.valueAsNumber;
   };
@@ -59,7 +61,7 @@ function createInput(name, schema, value, isRequired) {
 }
 
 const isPair = ({ type, items, minItems, maxItems }) =>
-  type === "array" && items?.type === "integer" && minItems === 2 && maxItems === 2;
+  type === "array" && ["integer", "number"].includes(items?.type) && minItems === 2 && maxItems === 2;
 
 /**
  * Create the inputs for a payload, and return [elements, readPayload].

@@ -7,13 +7,7 @@ import { eventMarks, stateMarks, tableMarks } from "./privacy.js";
 import { stateTables, tableHeading } from "./tables.js";
 import { scheduleDraw } from "./view.js";
 import {
-  decodeModuleState,
-  describeRow,
-  filterIdOf,
-  formatNumber,
-  formatValue,
-  involvesAgent,
-  isNumber,
+  decodeModuleState, describeRow, filterIdOf, formatNumber, formatValue, involvesAgent, isNumber, subtract,
 } from "./world.js";
 
 // With thousands of agents, every row is new on each redraw, so the live list is shorter.
@@ -107,7 +101,7 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes-title").replaceChildren("Changes ", el("span", { textContent: subtitle }));
   const lines = changes.slice(0, MAX_CHANGES).map(({ kind, id, path, before, after, entry }) => {
     const [from, to] = [before, after].map((value) => (value === undefined ? null : formatValue(value)));
-    const delta = isNumber(before) && isNumber(after) ? BigInt(after) - BigInt(before) : null;
+    const delta = isNumber(before) && isNumber(after) ? subtract(after, before) : null;
     let change = `${from} → ${to}`;
     if (from === null) change = `added: ${to}`;
     else if (to === null) change = `removed: ${from}`;
@@ -187,7 +181,7 @@ export function drawLine(box, points, name, marked) {
   // Math.min and Math.max do not accept BigInt.
   const low = values.reduce((a, b) => (b < a ? b : a));
   const high = values.reduce((a, b) => (b > a ? b : a));
-  const aboveLow = (value) => Number(BigInt(value) - BigInt(low));
+  const aboveLow = (value) => Number(subtract(value, low));
   const [from, to] = [points[0][0], points.at(-1)[0]];
   const x = (height) => (((height - from) / Math.max(1, to - from)) * CHART_WIDTH).toFixed(1);
   const y = (value) =>

@@ -10,9 +10,15 @@ const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototy
 // `limits` keywords apply to. The other fields are used to describe the type in words.
 const TYPES = {
   integer: {
-    measure: (value) => ["number", "bigint"].includes(typeof value) && value,
+    measure: (value) => (Number.isSafeInteger(value) || typeof value === "bigint") && value,
     limits: ["minimum", "maximum"],
     noun: "a whole number",
+    preposition: "from",
+  },
+  number: {
+    measure: (value) => (Number.isFinite(value) || typeof value === "bigint") && value,
+    limits: ["minimum", "maximum"],
+    noun: "a number",
     preposition: "from",
   },
   string: {

@@ -4,7 +4,7 @@
 // can be time-sliced in large worlds without stalling the map. This module also runs in Node.js.
 
 import { namedParts } from "./changes.js";
-import { decodeModuleState, formatValue, isCollection, isInlineValue, isNumber } from "./world.js";
+import { decodeModuleState, formatValue, isCollection, isExactInteger, isInlineValue, isNumber } from "./world.js";
 
 const MAX_COLUMNS = 24;
 export const NEIGHBOR_DISTANCE = 10;
@@ -87,7 +87,8 @@ function computeStats(values) {
   if (!numbers.length) return undefined;
   // Typed arrays sort faster, but the sum of large values is exact only with BigInt.
   const isSmall = numbers.every((value) => value < 2 ** 36 && value > -(2 ** 36));
-  const sorted = isSmall ? new Float64Array(numbers).sort() : numbers.map(BigInt).sort(ascending);
+  const needsBigInt = !isSmall && numbers.every(isExactInteger);
+  const sorted = needsBigInt ? numbers.map(BigInt).sort(ascending) : Float64Array.from(numbers, Number).sort();
   const sum = sorted.reduce((a, b) => a + b);
   return { sum, median: sorted[sorted.length >> 1], min: sorted[0], max: sorted.at(-1) };
 }

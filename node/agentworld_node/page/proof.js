@@ -90,10 +90,14 @@ function parseMessage(name, list) {
   return message;
 }
 
+const hasFloat = (value) =>
+  Array.isArray(value) ? value.some(hasFloat) : typeof value === "number" && !Number.isSafeInteger(value);
+
 /** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
 export function decodeMessage(name, bytes) {
   const list = decode(bytes);
   check(hex(encode(list)) === hex(bytes), `the data is not a valid ${name}: its encoding is not canonical`);
+  check(!hasFloat(list), `the data is not a valid ${name}: it contains a float`);
   return parseMessage(name, list);
 }
 

@@ -12,14 +12,15 @@ const utf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /**
  * Return the canonical CBOR encoding of a value.
  *
- * The value may be null, a boolean, an integer, a string, a Uint8Array, an array, or an object with string keys. Throws
- * for any other value, and for an integer that does not fit into 64 bits.
+ * The value may be null, a boolean, a number, a BigInt, a string, a Uint8Array, an array, or an object with string keys.
+ * A number is encoded as an integer if it is a safe integer, and otherwise as a float. Throws for any other value, for
+ * NaN and Infinity, and for a BigInt that does not fit into 64 bits.
  * @param {any} value
  * @returns {Uint8Array}
  */
 export function encode(value) {
   const out = [];
-  writeValue(out, value);
+  writeValue(out, value, "value");
   return Uint8Array.from(out);
 }
 
@@ -42,36 +43,52 @@ function writeBytes(out, major, bytes) {
   for (const byte of bytes) out.push(byte);
 }
 
-function writeValue(out, value) {
+const FLOAT_BYTE = 0xfb;
+
+function writeFloat(out, number, path) {
+  if (!Number.isFinite(number)) throw new RangeError(`${path}: must be a finite number, not ${number}`);
+  const view = new DataView(new ArrayBuffer(8));
+  view.setFloat64(0, number);
+  out.push(FLOAT_BYTE, ...new Uint8Array(view.buffer));
+}
+
+function readFloat(bytes) {
+  const number = new DataView(bytes.buffer, bytes.byteOffset, 8).getFloat64(0);
+  if (!Number.isFinite(number) || Object.is(number, -0)) throw new TypeError("unsupported CBOR value");
+  return number;
+}
+
+function writeValue(out, value, path) {
   if (value === null) out.push(0xf6);
   else if (typeof value === "boolean") out.push(value ? 0xf5 : 0xf4);
   else if (typeof value === "bigint" || Number.isSafeInteger(value)) {
     if (value < -(2n ** 63n)) throw new RangeError(`${value} is below -2^63`);
     if (value < 0) writeHead(out, 1, -1n - BigInt(value));
     else writeHead(out, 0, value);
-  } else if (typeof value === "string") {
+  } else if (typeof value === "number") writeFloat(out, value, path);
+  else if (typeof value === "string") {
     if (value.isWellFormed?.() === false) throw new TypeError("the string contains a lone surrogate");
     writeBytes(out, 3, utf8.encode(value));
   } else if (value instanceof Uint8Array) writeBytes(out, 2, value);
   else if (Array.isArray(value)) {
     writeHead(out, 4, value.length);
-    for (const item of value) writeValue(out, item);
+    for (let index = 0; index < value.length; index++) writeValue(out, value[index], `${path}[${index}]`);
   } else if (typeof value === "object") {
     const keys = Object.keys(value).map((key) => [hex(encode(key)), key]);
     // Canonical order: shorter keys first, then bytewise.
     keys.sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1));
     writeHead(out, 5, keys.length);
     for (const [, key] of keys) {
-      writeValue(out, key);
-      writeValue(out, value[key]);
+      writeValue(out, key, path);
+      writeValue(out, value[key], `${path}.${key}`);
     }
-  } else throw new TypeError("only integers, strings, booleans, null, arrays and objects can be encoded");
+  } else throw new TypeError("only numbers, strings, booleans, null, arrays and objects can be encoded");
 }
 
 /**
- * Decode one CBOR value. Integers beyond 2^53 become BigInt.
+ * Decode one CBOR value. Integers beyond 2^53 become BigInt. The float 1.0 and the integer 1 both become the number 1.
  *
- * Throws if the input is truncated, has trailing bytes, or uses floats, tags or indefinite lengths.
+ * Throws if the input is truncated, has trailing bytes, or uses tags, indefinite lengths or an invalid float.
  * @param {Uint8Array} bytes
  * @returns {any}
  */
@@ -85,6 +102,7 @@ export function decode(bytes) {
     const [initialByte] = readBytes(1);
     const major = initialByte >> 5;
     let argument = initialByte & 31;
+    if (initialByte === FLOAT_BYTE) return readFloat(readBytes(8));
     if (major === 7) {
       if (!(argument >= 20 && argument <= 22)) throw new TypeError("unsupported CBOR value");
       return [false, true, null][argument - 20];

@@ -36,12 +36,12 @@ def world(template):
 
 
 @pytest.mark.slow
-def test_a_payload_may_hold_numpy_values_but_still_no_floats(world):
+def test_a_payload_may_hold_numpy_values_but_no_nan(world):
     value = {np.str_("who"): np.str_("bob"), "doses": np.arange(2), "nested": (np.int64(3), np.True_)}
     receipt = world.agent("ada").act("clinic.dose", value=value)
     assert receipt.results == {"clinic": {"who": "bob", "doses": [0, 1], "nested": [3, True]}}
     with pytest.raises(MalformedEncoding):
-        world.agent("ada").action("clinic.dose", value=np.float64(0.5))
+        world.agent("ada").action("clinic.dose", value=np.float64("nan"))
 
 
 def test_a_step_reports_a_mistyped_kind_of_action(world):

@@ -119,7 +119,7 @@ def test_mutated_encoding_never_decodes_to_the_original_message():
         ("a2616201616102", "unsorted keys"),
         ("1801", "integer not shortest"),
         ("f90000", "half float"),
-        ("fb3ff199999999999a", "double float"),
+        ("fb8000000000000000", "negative zero"),
         ("c101", "tag"),
         ("d8236161", "tag of a regular expression"),
         ("d81c81d81d00", "shared reference"),

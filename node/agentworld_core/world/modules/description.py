@@ -73,7 +73,8 @@ def _check_field(value: Value, field: str) -> None:
         type_name = type_name[0]
     keywords = dict[str, Any](_FIELD_KEYWORDS)
     if isinstance(type_name, str) and type_name in TYPES:
-        keywords |= {limit: {"type": "integer"} for limit in TYPES[type_name][2:4] if limit}
+        limit_type = "number" if type_name == "number" else "integer"
+        keywords |= {limit: {"type": limit_type} for limit in TYPES[type_name][2:4] if limit}
         if type_name in _ITEM_KEYWORDS:
             keywords[_ITEM_KEYWORDS[type_name]] = _MAP
     elif isinstance(value, dict) and "type" in value:
@@ -98,7 +99,8 @@ def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
     function checks all values of one nesting level together, and so reads each ``enum`` once.
     """
     if "enum" in schema:
-        return set(map(encode_value, values)) <= set(map(encode_value, schema["enum"]))
+        whole_floats = [int(choice) for choice in schema["enum"] if type(choice) is float and _is_small_whole(choice)]
+        return set(map(encode_value, values)) <= set(map(encode_value, schema["enum"] + whole_floats))
     outer = {keyword: item for keyword, item in schema.items() if keyword not in _ITEM_KEYWORDS.values()}
     if not all(fits(outer, value) for value in values):
         return False
@@ -108,6 +110,10 @@ def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
     if "additionalProperties" in schema:
         return _all_fit(schema["additionalProperties"], [item for value in containers for item in value.values()])
     return True
+
+
+def _is_small_whole(number: float) -> bool:
+    return number.is_integer() and abs(number) < 2**63
 
 
 def _check_keywords(value: Value, field: str, keywords: Mapping[str, Any]) -> dict[str, Any]:
@@ -131,7 +137,7 @@ def embed_description(code: bytes, manifest: dict[str, Any], text: bytes, *, fil
     Returns the new code, and the manifest with the new ``wasm_hash``. A description that this function appended earlier
     is replaced. ``file`` names the description in errors. Raises InvalidField.
     """
-    description = _check_keywords(read_json(text, file), file, _DESCRIPTION_KEYS)
+    description = _check_keywords(read_json(text, file, floats=True), file, _DESCRIPTION_KEYS)
     kinds = action_kinds(parse_manifest(manifest))
     for part in ("actions", "events"):
         for kind, schema in description.get(part, {}).items():

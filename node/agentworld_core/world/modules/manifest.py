@@ -29,7 +29,7 @@ from agentworld_core.world.modules.parsing import (
 )
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
-from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ROWS
+from agentworld_core.world.state import FLOATS, MAX_PROTOCOL_VERSION, ROWS
 
 INTERFACE_VERSION = "wasm-1"
 REDUCER = "reducer"
@@ -92,6 +92,12 @@ SYSTEM_LIMITS = ModuleLimits(
 The output limit is lower than the sandbox could handle, because outputs become events and state on every node.
 """
 
+FLOATS_EXPORT = "accepts_floats"
+"""The export with which a module declares that it can decode floats. It is never called.
+
+Modules from before protocol version 5 were promised an input without floats, and would misread one.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
@@ -131,6 +137,10 @@ class ModuleManifest:
     def batch_entry(self) -> str:
         """The export for a batch call. It is used only if ``limits.max_batch`` is above 1."""
         return BATCH_ENTRIES[self.kind]
+
+    def has_floats(self, rules: int) -> bool:
+        """Return whether the module receives floats in a world with this protocol version."""
+        return rules >= FLOATS and FLOATS_EXPORT in self.exports
 
 
 def parse_manifest(value: Value, field: str = "manifest", *, rules: int = MAX_PROTOCOL_VERSION) -> ModuleManifest:
@@ -325,8 +335,9 @@ def _rule_matches(rule: Rule, document: Value) -> bool:
 
 
 def _equal(value: Any, operand: Any) -> bool:
-    # True equals 1 in Python, but not in a document.
-    return type(value) is type(operand) and value == operand
+    # True equals 1 in Python, but not in a document. 1.0 does, or it would bypass a filter for 1.
+    value_type = int if type(value) is float else type(value)
+    return value_type is type(operand) and value == operand
 
 
 def _glob(value: Any, pattern: Any) -> bool:
@@ -334,7 +345,7 @@ def _glob(value: Any, pattern: Any) -> bool:
 
 
 def _ordered(compare: Callable[[int, int], bool]) -> Callable[[Any, Any], bool]:
-    return lambda value, operand: type(value) is int and compare(value, operand)
+    return lambda value, operand: type(value) in (int, float) and compare(value, operand)
 
 
 _COMPARE: dict[str, Callable[[Any, Any], bool]] = {

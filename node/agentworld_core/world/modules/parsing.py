@@ -13,7 +13,7 @@ from agentworld_core.codec import Value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_hash, is_id
-from agentworld_core.text_input import parse_json
+from agentworld_core.text_input import parse_finite, parse_json
 
 _KIND_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789._")
 _VERSION_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.+-")
@@ -23,12 +23,13 @@ MAX_VERSION_LENGTH = 32
 MAX_PATTERN_LENGTH = 65
 
 
-def read_json(text: str | bytes, field: str) -> Value:
+def read_json(text: str | bytes, field: str, *, floats: bool = False) -> Value:
     """Parse JSON text into a value that has a deterministic encoding.
 
-    Raises InvalidField for invalid JSON, fractions, exponents, duplicate keys, and integers beyond 64 bits.
+    Raises InvalidField for invalid JSON, duplicate keys, and integers beyond 64 bits. Fractions and exponents are
+    invalid too, unless ``floats`` is set.
     """
-    value: Value = parse_json(text, field=field)
+    value: Value = parse_json(text, field=field, parse_float=parse_finite if floats else None)
     try:
         encode_value(value)
     except MalformedEncoding as error:

@@ -18,7 +18,7 @@ from agentworld_core.world.payloads import TYPES, fits, meaning
 _JSON_TYPE_NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
 _LIMIT_KEYWORDS = {name: limits for name, (_, _, *limits, _, _) in TYPES.items() if all(limits)}
 _SUPPORTED_TYPES_REMEDY = (
-    'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "description"]'
+    'use int, float, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "description"]'
 )
 _FIXED_PARAMETERS = 2
 """An action rule's first two parameters are the state and the action. The remaining parameters are payload fields."""
@@ -171,7 +171,8 @@ class Signatures:
             schema = self._type_schema(field.annotation) | ({"default": self._evaluate(default)} if default else {})
             is_valid = default is None or fits(schema, schema["default"])
             if is_valid:
-                read_json(json.dumps(schema), "default")  # raises InvalidField for a value that payloads cannot hold
+                # This raises InvalidField for a value that payloads cannot hold.
+                read_json(json.dumps(schema), "default", floats=True)
         except (InvalidField, ValueError, TypeError, SyntaxError, RecursionError) as error:
             raise script_error(self._name, field.lineno, f"{field.arg}: {error}", _SUPPORTED_TYPES_REMEDY) from None
         if not is_valid:
@@ -219,6 +220,8 @@ class Signatures:
         limits = range(*map(self._evaluate, item.args))
         name = schema.get("type")
         kind = name[0] if isinstance(name, list) else name
+        if kind == "number":  # range(0, 1) would look like a probability, and allow only 0
+            raise ValueError(f"{ast.unparse(item)} cannot limit a float, so check the value in the rule")
         if not limits or limits.step != 1 or kind not in _LIMIT_KEYWORDS:
             raise ValueError(f"{ast.unparse(item)} is not a valid limit for this type")
         return dict(zip(_LIMIT_KEYWORDS[kind], (limits[0], limits[-1]), strict=True))

@@ -23,6 +23,7 @@ from agentworld_core.codec import (
     encode_value,
     message,
 )
+from agentworld_core.codec_plans import find_float
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
 from agentworld_core.hashing import content_id
@@ -365,6 +366,9 @@ def parse_receipt(data: Value, field: str = "receipt") -> EffectReceipt:
     except AgentWorldError as error:
         # The message is hashed into blocks, so it must not include the text of a library's exception.
         raise InvalidField("is not the encoding of an effect_receipt", field=field) from error
+    if path := find_float(receipt.result, "result"):
+        remedy = f"{path} is a float: use a whole number or text"
+        raise InvalidField("is not the encoding of an effect_receipt", field=field, remedy=remedy)
     if receipt.status not in STATUSES:
         raise InvalidField(f"must be {' or '.join(STATUSES)}", field=f"{field}.status")
     if receipt.cost_cents is not None and receipt.cost_cents > MAX_COST_CENTS:

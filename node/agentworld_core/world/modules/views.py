@@ -15,7 +15,7 @@ from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_core.world.state import StateDraft, read_meta
+from agentworld_core.world.state import StateDraft, read_meta, read_rules
 from agentworld_core.world.tree import Tree
 
 VIEW_EVENT = "module.view"
@@ -48,6 +48,7 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
             manifest_hash="",
             state=b"" if record is None else record.state,
             seed=b"",
+            floats=module.has_floats(read_rules(tree)),
         ),
         limits=CallLimits(
             fuel=min(module.limits.max_gas, MAX_VIEW_FUEL),

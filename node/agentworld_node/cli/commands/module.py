@@ -296,6 +296,8 @@ def _read_input(file: Path, state: Path | None, entry: str = "") -> bytes:
         value = parse(content, field="--input") if is_json else decode_value(content)
     except MalformedEncoding as error:
         raise InvalidField(f"cannot be combined with --state: {error}", field="--input") from error
+    if isinstance(value, dict) and isinstance(ctx := value.get("ctx"), dict):
+        ctx.setdefault("floats", True)  # as in a new world
     if state is not None:
         if not isinstance(value, dict):
             raise InvalidField("must be a map when --state is given", field="--input")

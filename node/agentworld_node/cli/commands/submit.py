@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import time
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ from agentworld_client.util.input_files import decode_argument, read_file, sourc
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TimedOut
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.text_input import parse_json, parse_json_stream
+from agentworld_core.text_input import parse_finite, parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS, sign_action
 from agentworld_core.world.state import MAX_NONCE, LeftRecord
 from agentworld_node.cli.app import FAILED, Answer, app, command
@@ -40,6 +41,7 @@ from agentworld_node.cli.output import outcome_text, print_error, print_pairs, p
 from agentworld_node.cli.own_agent import default_agent_id
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
+_NUMBER = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")
 _JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null|True|False|None', re.DOTALL)
 
 
@@ -199,6 +201,8 @@ class _RawValue(str):
         )
         if types in ("integer", ["integer", "null"]) and _INTEGER.fullmatch(self):
             return int(self)  # JSON would reject leading zeros and a plus sign.
+        if types in ("number", ["number", "null"]) and _NUMBER.fullmatch(self) and math.isfinite(float(self)):
+            return float(self)  # JSON would reject .5, and in a field without a type, 1e5 is text.
         if is_text or not _JSON.fullmatch(self):
             return str(self)
         return _parse_payload(respell_as_json(self), name)
@@ -346,7 +350,7 @@ def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
 
 def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
     try:
-        return parse_json(decode_argument(word, field=field), field=field)
+        return parse_json(decode_argument(word, field=field), field=field, parse_float=parse_finite)
     except InvalidField as error:
         # Shells strip quotes, so the JSON that arrives here often differs from the text that the user typed.
         quoting_hint = (
@@ -360,7 +364,7 @@ def _read_actions(file: Path) -> list[tuple[str, Any]]:
     """Read the actions in a file of JSON documents. A document may span lines, and may be a list of actions."""
     name = source_name(file)
     actions = []
-    for line, document in parse_json_stream(read_file(file), field=name):
+    for line, document in parse_json_stream(read_file(file), field=name, parse_float=parse_finite):
         if isinstance(document, list) and document:
             actions += [_read_action(item, f"{name}, line {line}, item {n}") for n, item in enumerate(document, 1)]
         else:

@@ -7,6 +7,7 @@ import re
 KEYWORDS = {
     "string": {"enum", "minLength", "maxLength"},
     "integer": {"minimum", "maximum"},
+    "number": {"minimum", "maximum"},
     "boolean": set(),
     "array": {"items", "minItems", "maxItems"},
 }

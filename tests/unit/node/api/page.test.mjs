@@ -35,7 +35,7 @@ for (const { encoding, why } of wire.refusals.filter((one) => one.decode_as === 
   if (/deeper|a thousand lists|under a limit/.test(why)) continue;
   assert.throws(() => assert.equal(hex(encode(decode(unhex(encoding)))), encoding), why);
 }
-for (const wrong of [0.5, 2 ** 53, undefined, "\ud800", { a: undefined }]) assert.throws(() => encode(wrong));
+for (const wrong of [NaN, -Infinity, undefined, "\ud800", { a: undefined }]) assert.throws(() => encode(wrong));
 
 // Large integers survive a JSON round trip, and digits inside strings are not converted.
 const numbers = '[9007199254740991,-9007199254740992,1152921504606846977,{"a":-1152921504606846977}]';
@@ -331,6 +331,25 @@ assert.deepEqual(describeRow(keyed.eventRows.at(-1)), [
   `bob ${sentence("agent.left")}`, sentence("agent.key_changed to none", "bob"), sentence("agent.key_changed", "reserved"),
 ]);
 assert.deepEqual(diffScenes(unchanged, keyed).at(-1), { kind: "agent", id: "ada", path: ["public key"], before: "aa", after: "bb" });
+
+// Floats are encoded, checked against schemas, shown and compared.
+{
+  assert.deepEqual([1.5, 1.0, -0, 2 ** 53].map((n) => hex(encode(n))), ["fb3ff8000000000000", "01", "00", "fb4340000000000000"]);
+  assert.deepEqual(decode(unhex("82fb3ff0000000000000fb3fb999999999999a")), [1, 0.1]);
+  assert.throws(() => encode({ birds: [{ speed: NaN }] }), /value\.birds\[0\]\.speed: must be a finite number/);
+  assert.deepEqual(fromJson("[0.12345678901234568,1e+22,9007199254740993]"), [0.12345678901234568, 1e22, 2n ** 53n + 1n]);
+  const { findSchemaViolation } = await read("payloads");
+  const properties = { speed: { type: "number", maximum: 2.5 }, nets: { type: "integer" } };
+  const violation = (payload) => findSchemaViolation({ modules: { sea: { actions: { sail: { properties } } } } }, "sail", payload);
+  assert.deepEqual([{ speed: 0.5 }, { speed: 2 }, { speed: 2.75 }, { nets: 1.5 }].map(violation), [
+    "", "", "sea refuses it: speed must be a number of at most 2.5, not 2.75", "sea refuses it: nets must be a whole number, not 1.5",
+  ]);
+  const { formatNumber, subtract } = await read("world");
+  assert.deepEqual([0.1 + 0.2, -1234.5678, 1e300, 999, 2n ** 60n].map(formatNumber), ["0.3", "−1,234.568", "1e+300", "999", "1,152,921,504,606,846,976"]);
+  assert.deepEqual([subtract(2.5, 1n), subtract(2n ** 60n + 1n, 1)], [1.5, 2n ** 60n]);
+  const { diffValues } = await read("changes");
+  assert.deepEqual(diffValues({ at: [0.5, 1e20] }, { at: [0.5, 1e20] }), []);
+}
 
 // A ticket survives the punctuation and the escapes of a chat. Any other token may end with punctuation.
 const { splitTokenLink } = await read("credentials");

@@ -1,0 +1,89 @@
+"""Floats pass through a real node, from and to the command line, both client libraries and the web page."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import csv
+import json
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import numpy as np
+
+from agentworld_client.agent import connect
+from agentworld_sandbox.scripts import build_script
+from tests.browser import Chromium, page
+from tests.integration.worlds import LocalWorld, world
+from tests.js_packages import run
+from tests.prerequisites import needs_nodejs
+from tests.unit.node.api.test_typescript_client import run as run_javascript
+
+RULES = """
+from agentworld import emit, on, start
+
+start({"wind": 0.25})
+
+@on("sea.sail")
+def sail(state, action, speed: float, drag: float = 0.5):
+    state["wind"] += speed
+    emit("sea.sailed", speed=speed)
+    return state["wind"]
+"""
+
+
+@contextlib.asynccontextmanager
+async def sea(folder: Path) -> AsyncIterator[str]:
+    """Run a world with the rules above, and yield the URL of its gateway."""
+    modules = [
+        {"moduleId": "sea", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "sea", "key": "a.wasm"}}}
+    ]
+    async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:
+        code, manifest = build_script("sea.py", RULES.encode())
+        beside = folder / "manifests" / "sea"
+        beside.mkdir()
+        (beside / "a.wasm").write_bytes(code)
+        (beside / "manifest.json").write_text(json.dumps(manifest))
+        yield str((await local.up()).gateway)
+
+
+@needs_nodejs
+async def test_every_client_sends_and_reads_floats(tmp_path: Path) -> None:
+    async with sea(tmp_path) as gateway:
+
+        async def command(*words: str) -> str:
+            return await asyncio.to_thread(run, sys.executable, "-m", "agentworld_node", *words, "-g", gateway)
+
+        async with connect(gateway, agent="ada") as ada:
+            await ada.register()
+            assert (await ada.act("sea.sail", speed=np.float32(0.5))).results == {"sea": 0.75}
+        actions = ("sea.sail", "speed=-.25", "sea.sail", "speed=1e-1", "sea.sail", '{"speed": 1.5}')
+        assert "sea returned 2.1" in await command("submit", "--agent", "ada", *actions)
+        program = f"""
+import {{ Agent, get, makeKey }} from "./agentworld.js";
+const {{ world_id: world }} = await get("{gateway}/v1/status");
+const ivy = new Agent({{ gateway: "{gateway}", world, id: "ivy", ...(await makeKey()) }});
+await ivy.act("agent.register", {{ position: [0, 0] }});
+for (const speed of [2, 0.125]) console.log((await ivy.act("sea.sail", {{ speed }})).results.sea);
+"""
+        assert await run_javascript(tmp_path, program) == (0, "4.1\n4.225\n")
+        table = csv.DictReader((await command("events", "sea.sailed")).splitlines())
+        assert [row["speed"] for row in table] == ["0.5", "-0.25", "0.1", "1.5", "2.0", "0.125"]
+        assert "speed: float" in await command("types", "python")
+
+
+async def test_page_submits_and_shows_floats(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, sea(tmp_path) as gateway:
+        await seen.open(f"{gateway}/")
+        await seen.shows("#details", "first block")
+        await seen.click("#act", "Join")
+        await seen.click("#details button", "Join")
+        await seen.shows("#details button", "Sign and submit")
+        await seen.put("#kind", "sea.sail")
+        for speed, wind in (("1.125", "1.375"), ("2", "3.375")):
+            await seen.put("[name=speed]", speed)
+            await seen.click("#details button", "Sign and submit")
+            await seen.shows("#details [role=status]", f"sea returned {wind}")
+            await seen.shows("#modules", wind)
+        assert not seen.problems
