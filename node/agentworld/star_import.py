@@ -11,7 +11,7 @@ from typing import Any
 
 from agentworld.missing_names import reject_name
 
-NEWER_API_NAMES = ("choice", "sample", "sha256", "shuffle", "view")
+NEWER_API_NAMES = ("choice", "gauss", "randint", "random", "sample", "sha256", "shuffle", "uniform", "view")
 """The names that the rule API gained after its first releases."""
 
 

@@ -27,7 +27,7 @@ def suggest_name(name: str) -> str:
         if name in _read_public_names(module):
             return f"a program, but not a rule script, can write `from {module} import {name}`"
     if name in random.__all__ or name.startswith("rand"):
-        return "for random numbers, use chance, choice, sample or shuffle"
+        return "for random numbers, use random, uniform, randint, gauss, choice, shuffle or sample"
     names = _read_public_names("agentworld")
     closest = difflib.get_close_matches(name, names)
     return f"did you mean {' or '.join(closest)}?" if closest else f"it has {', '.join(names)}"

@@ -25,7 +25,10 @@ from agentworld_core.world.modules.rule_schema import Signatures, rules_for_acti
 from agentworld_sandbox.script_calls import certain_spellings
 
 _IO_REMEDY = "rules can access only the world's state, actions and events"
-_RANDOM_REMEDY = "import chance, choice, shuffle or sample from agentworld: every node must draw the same numbers"
+_RANDOM_REMEDY = (
+    "import random, uniform, randint, gauss, choice, shuffle or sample from agentworld: "
+    "every node must draw the same numbers"
+)
 _TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same time"
 # The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
 _IMPORT_REMEDIES = {
@@ -42,12 +45,13 @@ _IMPORT_REMEDIES = {
 _MODULE_ALIASES = {
     "collections.abc": "typing",
     "agentworld_core.world.payloads": "_payloads",
+    "agentworld.distributions": "_distributions",
     "agentworld.migrations": "_migrations",
     "agentworld.randomness": "_randomness",
     "agentworld.tracebacks": "_tracebacks",
 }
 """The flat names under which MicroPython finds these modules, because the build has no packages."""
-_NEWER_API_NAMES = ("choice", "sample", "sha256", "shuffle", "view")
+_NEWER_API_NAMES = ("choice", "gauss", "randint", "random", "sample", "sha256", "shuffle", "uniform", "view")
 """The same as ``agentworld.star_import.NEWER_API_NAMES``, which this package cannot import."""
 # The remedy for each built-in function that rules must not call.
 _FORBIDDEN_CALLS = {

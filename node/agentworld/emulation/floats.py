@@ -70,6 +70,8 @@ MATH_FUNCTIONS: dict[str, Callable[..., float]] = {
     "log": _log,
     "pow": _pow,
 }
+cos, log, sqrt, tau = MATH_FUNCTIONS["cos"], _natural_log, math.sqrt, math.tau
+"""The names that ``agentworld.distributions`` takes from the interpreter in a module."""
 
 
 def power(base: Any, exponent: Any, modulus: Any = None, /) -> Any:

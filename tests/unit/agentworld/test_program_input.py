@@ -105,7 +105,7 @@ def test_worlds_with_the_seed_none_differ():
 @pytest.mark.parametrize(
     ("name", "remedy"),
     [
-        ("randint", "use chance, choice, sample or shuffle"),
+        ("randrange", "use random, uniform, randint, gauss, choice, shuffle or sample"),
         ("every_beats", "did you mean every_beat"),
         ("World", "`from agentworld.world import World`"),
         ("batch_run", "`from agentworld.experiments import batch_run`"),
@@ -125,5 +125,5 @@ def test_importing_an_unknown_name_suggests_the_right_one_in_programs_and_rules(
 
 @pytest.mark.slow
 def test_rules_may_try_to_import_a_name_that_this_release_lacks(tmp_path):
-    (tmp_path / "clinic.py").write_text("try:\n from agentworld import gauss\nexcept ImportError:\n pass" + RULES)
+    (tmp_path / "clinic.py").write_text("try:\n from agentworld import zipf\nexcept ImportError:\n pass" + RULES)
     assert World(tmp_path / "clinic.py", fast=True).agent("ada").act("clinic.dose").ok

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import hashlib
 import itertools
+import math
 import runpy
+import statistics
 from collections import Counter
 
 import pytest
@@ -14,6 +17,7 @@ from agentworld import Script
 from agentworld.native import NativeScript, running
 from agentworld.star_import import NEWER_API_NAMES
 from agentworld.testing import call
+from agentworld.world import World
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_sandbox import scripts
@@ -28,10 +32,13 @@ VECTORS = {
     "[choice('abcdef') for _ in range(5)]": "['f', 'f', 'c', 'b', 'b']",
     "shuffled(list(range(10)))": "[0, 7, 6, 3, 5, 9, 8, 4, 2, 1]",
     "sample(range(1000), 5)": "[211, 822, 982, 868, 473]",
+    "random(), uniform(-1, 3), randint(-5, 5), gauss(10, 2)": "(0.861692122871636, 2.460064218423996, -5, 7.9690637591589875)",
     "sha256('abc')": "'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'",
 }
 AGREEING = [
     "[chance(n) for n in (1, 2**30 - 1, 2**30, 2**32, 2**32 + 1, 2**96 - 1, 2**96, 10**60)]",
+    "[(random(), uniform(0.1, 1e9), uniform(b=-3, a=2**70), gauss(), gauss(sigma=0.3, mu=-7)) for _ in range(20)]",
+    "randint(3, 3), randint(b=1, a=-2**31), randint(-10**30, 10**30), randint(False, True), uniform(2, 2), gauss(1, 0)",
     "chance(sides=6), chance(True), chance(1e6), chance(2.5), choice(seq=[1, 2]), sample(population='abc', k=True)",
     "choice(b'abc'), choice(Point(1, 2)), choice(Hand([1, 2])), choice(Deck()), choice(deque([1, 2])), choice('äöü')",
     "[(chance(9), shuffled(list(range(n))), sample(range(n), n), sample(range(0, 999, 3), n)) for n in range(10)]",
@@ -52,12 +59,14 @@ ERRORS = {
     "sample('ab', 2**70)": "ValueError: sample() takes a k from 0 to 2, the size of the population",
     "sample('ab', 1.0)": "TypeError: sample() takes an integer for k, not a value of type float",
     "shuffle((1, 2))": "TypeError: shuffle() changes a list in place, not a value of type tuple",
+    "randint(2, 1)": "ValueError: randint() takes the lower bound first, and both bounds are inclusive",
+    "randint(0, 1.0)": "TypeError: randint() takes two integers; for floats, use uniform()",
     "sha256(1)": "TypeError: sha256() takes a str or bytes, not a value of type int",
 }
 EXPRESSIONS = [*VECTORS, *AGREEING, *ERRORS]
 SCRIPT = f"""\
 from collections import deque, namedtuple
-from agentworld import chance, choice, on, on_event, rows, sample, sha256, shuffle
+from agentworld import chance, choice, gauss, on, on_event, randint, random, rows, sample, sha256, shuffle, uniform
 
 Point = namedtuple("Point", "x y")
 
@@ -174,6 +183,44 @@ def test_every_order_and_every_sample_is_about_equally_likely():
         assert all(880 < count < 1120 for count in counts.values())  # four standard deviations
 
 
+def test_floats_and_integers_follow_the_specified_formulas(dice):
+    words = specified_draws(SOURCE, 9)
+    first, second, third, fourth = (
+        (words[index] % 2**26 * 2**27 + words[index + 1] % 2**27) / 2**53 for index in (0, 2, 5, 7)
+    )
+    values = ast.literal_eval(evaluate(dice, "random(), uniform(-1, 3), randint(-5, 5), gauss(10, 2)"))
+    assert values[:2] == (first, -1 + 4 * second)
+    assert values[3] == pytest.approx(10 + 2 * math.sqrt(-2 * math.log(1 - third)) * math.cos(math.tau * fourth))
+
+
+def test_the_distributions_have_their_shapes_and_bounds():
+    script = Script()
+    script.chance = SOURCE
+    with running(script):
+        assert {agentworld.randint(-1, 2) for _ in range(200)} == {-1, 0, 1, 2}
+        for draw, cumulative in (
+            (agentworld.random, lambda x: x),
+            (lambda: agentworld.uniform(5, -3), lambda x: (x + 3) / 8),
+            (lambda: agentworld.gauss(10, 2), statistics.NormalDist(10, 2).cdf),
+        ):
+            shares = sorted(cumulative(draw()) for _ in range(10_000))
+            assert 0 <= shares[0] < shares[-1] < 1
+            # This is the Kolmogorov-Smirnov test, at the level 0.001.
+            assert max(abs(share - rank / 10_000) for rank, share in enumerate(shares)) < 0.0195
+
+
+def test_many_floats_have_the_same_bits_in_all_modes_of_a_world(tmp_path):
+    (path := tmp_path / "x.py").write_text(
+        "from agentworld import *\n@on('x.run')\ndef run(state, action):\n"
+        "    return sha256(repr([(random(), uniform(-1, 7), randint(0, 99), gauss(3, 0.7)) for _ in range(3000)]))\n"
+    )
+    kernel, native, fast, other_seed = (
+        World(path, strict=True, fuel_limit=10**10, **{"seed": 7, **options}).agent("ada").act("x.run").results
+        for options in ({}, {"native": True}, {"fast": True}, {"seed": 8, "fast": True})
+    )
+    assert kernel == native == fast != other_seed
+
+
 def test_the_top_level_of_a_script_cannot_draw(dice, tmp_path):
     evaluate(dice, AGREEING[0])  # leaves a stream behind in CPython
     source = b"from agentworld import choice\nchoice('ab')\n"
@@ -183,7 +230,7 @@ def test_the_top_level_of_a_script_cannot_draw(dice, tmp_path):
         scripts.build_script("x.py", source)
 
 
-@pytest.mark.parametrize(("module", "hint"), [("random", "chance, choice, shuffle or sample"), ("hashlib", "sha256")])
+@pytest.mark.parametrize(("module", "hint"), [("random", "random, uniform, .* or sample"), ("hashlib", "sha256")])
 def test_importing_a_standard_module_names_the_replacement(module, hint):
     with pytest.raises(InvalidField, match=f"import {hint} from agentworld"):
         scripts.build_script("x.py", f"import {module}\n".encode())

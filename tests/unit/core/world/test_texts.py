@@ -30,6 +30,7 @@ FROZEN_PATHS = (
     WORLD,
     # These files are compiled into rule modules.
     "agentworld/__init__.py",
+    "agentworld/distributions.py",
     "agentworld/migrations.py",
     "agentworld/tracebacks.py",
     "agentworld_sandbox/library/",
