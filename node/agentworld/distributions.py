@@ -11,14 +11,13 @@ from agentworld.randomness import chance
 
 try:
     from agentworld.emulation.floats import cos, log, sqrt, tau
+    from agentworld.randomness import random as random  # noqa: PLC0414 - the rule API imports it from here
 except ImportError:  # inside a module
     from umath import cos, log, sqrt, tau  # type: ignore[import-not-found,no-redef]
 
-
-def random() -> float:
-    """Return a random float from 0 inclusive to 1 exclusive, as in ``if random() < 0.25``. It has 53 random bits."""
-    # The parts have 26 and 27 bits, because MicroPython is much slower with integers above 2**30.
-    return ((chance(67108864) - 1) * 134217728.0 + (chance(134217728) - 1)) / 9007199254740992.0
+    def random() -> float:
+        """Join 26 and 27 random bits, because MicroPython is much slower with integers above 2**30."""
+        return ((chance(67108864) - 1) * 134217728.0 + (chance(134217728) - 1)) / 9007199254740992.0
 
 
 def uniform(a: float, b: float) -> float:

@@ -10,7 +10,8 @@ Each call of a module has its own stream of 64-bit words. Block ``i`` of the str
 A number below ``n`` is the next word modulo ``n``. If ``n`` exceeds 2**32, several words are joined, so that there are
 at least 32 more bits than ``n`` has. The relative bias is therefore at most 2**-32, and no word is ever rejected.
 
-``chance`` and ``choice`` take their word from the stream inline, because fast runs spend much of their time in them.
+``chance``, ``choice`` and ``random`` take their words from the stream inline, because fast runs spend much of their
+time in them. In a module, ``agentworld.distributions`` builds ``random`` from two calls of ``chance``.
 """
 
 from __future__ import annotations
@@ -54,6 +55,17 @@ def chance(sides: int) -> int:
     if sides < 1:
         raise ValueError("chance() takes how many numbers there are, 1 or more")
     return _below(int(sides)) + 1
+
+
+def random() -> float:
+    """Return a random float from 0 inclusive to 1 exclusive, with 53 random bits."""
+    script = agentworld.script
+    index = script.draw
+    offset = index & 3
+    words = _words if offset else _hash_block(script, index >> 2)
+    low = words[offset + 1] if offset < 3 else _hash_block(script, (index >> 2) + 1)[0]
+    script.draw = index + 2
+    return ((words[offset] & 0x3FF_FFFF) << 27 | low & 0x7FF_FFFF) * 2.0**-53
 
 
 def choice(seq: Sequence[_Item]) -> _Item:

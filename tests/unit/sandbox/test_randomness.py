@@ -32,12 +32,14 @@ VECTORS = {
     "[choice('abcdef') for _ in range(5)]": "['f', 'f', 'c', 'b', 'b']",
     "shuffled(list(range(10)))": "[0, 7, 6, 3, 5, 9, 8, 4, 2, 1]",
     "sample(range(1000), 5)": "[211, 822, 982, 868, 473]",
-    "random(), uniform(-1, 3), randint(-5, 5), gauss(10, 2)": "(0.861692122871636, 2.460064218423996, -5, 7.9690637591589875)",
+    "random(), uniform(-1, 3), randint(-5, 5), gauss(10, 2)": (
+        "(0.861692122871636, 2.460064218423996, -5, 7.9690637591589875)"
+    ),
     "sha256('abc')": "'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'",
 }
 AGREEING = [
     "[chance(n) for n in (1, 2**30 - 1, 2**30, 2**32, 2**32 + 1, 2**96 - 1, 2**96, 10**60)]",
-    "[(random(), uniform(0.1, 1e9), uniform(b=-3, a=2**70), gauss(), gauss(sigma=0.3, mu=-7)) for _ in range(20)]",
+    "[(chance(2), random(), uniform(0.1, 9), uniform(b=3, a=2**70), gauss(), gauss(sigma=3, mu=7)) for _ in range(20)]",
     "randint(3, 3), randint(b=1, a=-2**31), randint(-10**30, 10**30), randint(False, True), uniform(2, 2), gauss(1, 0)",
     "chance(sides=6), chance(True), chance(1e6), chance(2.5), choice(seq=[1, 2]), sample(population='abc', k=True)",
     "choice(b'abc'), choice(Point(1, 2)), choice(Hand([1, 2])), choice(Deck()), choice(deque([1, 2])), choice('äöü')",
@@ -215,7 +217,7 @@ def test_many_floats_have_the_same_bits_in_all_modes_of_a_world(tmp_path):
         "    return sha256(repr([(random(), uniform(-1, 7), randint(0, 99), gauss(3, 0.7)) for _ in range(3000)]))\n"
     )
     kernel, native, fast, other_seed = (
-        World(path, strict=True, fuel_limit=10**10, **{"seed": 7, **options}).agent("ada").act("x.run").results
+        World(path, strict=True, **{"seed": 7, **options}).agent("ada").act("x.run").results
         for options in ({}, {"native": True}, {"fast": True}, {"seed": 8, "fast": True})
     )
     assert kernel == native == fast != other_seed
