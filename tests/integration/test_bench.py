@@ -16,7 +16,7 @@ from tests.chart.toolsets import find_toolsets, require
 def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     assert main(["--quick", "--only", "memory,join,tls,mesa"], root=tmp_path) == 0
     rows = json.loads((tmp_path / "build/bench.json").read_text())
-    assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", "mesa", "mesa"]
+    assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", *["mesa"] * 6]
     assert all(row["ours_seconds"] > 0 for row in rows)
 
 
