@@ -120,3 +120,13 @@ def test_value_that_breaks_the_build_raises_the_same_error_as_in_a_signed_world(
             World(bank, fast=fast, **values)
         errors.append(str(caught.value))
     assert errors[0] == errors[1]
+
+
+def test_world_that_starts_from_rows_postpones_its_build(bank, builds):
+    options = {"rows": {"bank.gold": {"ada": 0.5}}, "RATE": 7}
+    fast = World(bank, fast=True, **options)
+    played = play(fast)
+    assert builds == []
+    signed = World(bank, **options)
+    assert played == play(signed)
+    assert fast.verify().state_root == signed.state_root
