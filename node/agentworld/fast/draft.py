@@ -230,10 +230,7 @@ class FastDraft(StateDraft):
     def _save_records(self) -> dict[bytes, bytes | None]:
         if not self.changed:
             return {}
-        changes = {
-            kind.key(name, second): None if record is None else record.encode()
-            for (kind, name, second), record in self.changed.items()
-        }
+        changes = self._encode_changes()
         StateDraft.__init__(self, self._base.update(changes))
         return changes
 
