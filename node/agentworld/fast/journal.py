@@ -268,6 +268,11 @@ class Receipts(Sequence[Receipt]):
     def _items(self) -> tuple[Receipt, ...]:
         return self._block.receipts()
 
+    def are_all_ok(self) -> bool:
+        """Return whether every action was accepted, without building the receipts."""
+        outcomes = self._block.outcomes
+        return all(one.receipt.ok if isinstance(one, Executed) else not isinstance(one, str) for one in outcomes)
+
     def __len__(self) -> int:
         return len(self._block.actions)
 
