@@ -147,9 +147,9 @@ class OutputStore:
             totals = self._draft.record(RowTotals, module.module_id) or RowTotals()
             if totals.count + most_new_rows > module.limits.max_rows:
                 return False
-        if changes.emits is None and len(reading.now) + len(handler.script.removed) <= _FEW_ROWS:
-            return True
         rows = changes.rows
+        if changes.emits is None and len(rows) + len(reading.unread) + len(handler.script.removed) <= _FEW_ROWS:
+            return True
         if reading.unread:
             rows = {key: reading.had[key] for key in reading.unread} | rows
         if len(rows) > max_changed_rows(module.limits.max_gas):

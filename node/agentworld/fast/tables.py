@@ -11,8 +11,9 @@ from typing import Any
 from agentworld import Rows, View, _KeysView, _SetView
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import read
-from agentworld.values import Reading, added, calls
+from agentworld.values import Reading, added, calls, growth
 from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
 
@@ -95,6 +96,13 @@ class FastRows(Rows):
 
     def __contains__(self, key: str) -> bool:
         return self.get(key) is not None
+
+    def __len__(self) -> int:
+        call = calls[-1] if calls else None
+        if type(call) is not DraftReading:
+            return super().__len__()
+        record = call.draft.record(RowCount, self._prefix.split("/")[1], self._table)
+        return (0 if record is None else record.count) + (growth(self._prefix) if call.now else 0)
 
     def __setitem__(self, key: str, row: Any) -> None:
         if row is not None and calls and type(key) is str:
