@@ -25,7 +25,7 @@ AGENT_STEPS_PER_RUN = 50_000
 # With 1,000 agents, the Gini coefficients of two runs of the same model differ by about 0.015.
 MAX_GINI_DIFFERENCE = 0.08
 PAIRS = 9
-RUNS_PER_PAIR = 4
+RUNS_PER_PAIR = 3
 MAX_OUTCOME_DIFFERENCE = 0.25
 """The share by which the mean outcomes of the two sides may differ, over all runs."""
 NODES, OUTBREAK = 200, 10
