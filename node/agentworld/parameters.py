@@ -18,7 +18,7 @@ from typing import Any
 from agentworld.values import alone
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
-from agentworld_core.world.payloads import TYPES, fits, meaning
+from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
 
 # The name of each type in error messages.
 _TYPE_NAMES = {
@@ -74,6 +74,23 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
         return _replace_values(path, source, values)
 
 
+def without_values(path: Path, source: bytes) -> bytes:
+    """Return a script's source without the literal values of its parameters, or unchanged if it cannot be parsed.
+
+    Strings stay, because the build reads them as the names of tables and events.
+    """
+    try:
+        lines, tree = _parse(path, source)
+    except InvalidField:
+        return source  # the build reports the error
+    for value, _ in reversed(parameters_in(tree).values()):
+        with suppress(ValueError, TypeError):  # the value is computed
+            if not isinstance(ast.literal_eval(value), str):
+                first, last = value.lineno - 1, (value.end_lineno or value.lineno) - 1
+                lines[first : last + 1] = [lines[first][: value.col_offset] + lines[last][value.end_col_offset :]]
+    return b"\n".join(lines)
+
+
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parse(path, source)
     assignments = Counter(
@@ -99,7 +116,9 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         annotation = _without_final(declared)
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
         value, field = values[name], f"{name} of {path.name}"
-        # Schemas have neither floats nor unions, so only the annotation shows that RATE: float | None = 1 takes 0.5.
+        if declares_float(schema) and "enum" not in schema:
+            schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
+        # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
         types = [] if schema or annotation is None else _scalar_types(annotation)
         new = repr(_convert_value(value, default, field, schema=schema, types=types))
         if new != repr(default):  # an unchanged value must build to the same module

@@ -36,12 +36,12 @@ def world(template):
 
 
 @pytest.mark.slow
-def test_a_payload_may_hold_numpy_values_but_still_no_floats(world):
+def test_a_payload_may_hold_numpy_values_but_no_nan(world):
     value = {np.str_("who"): np.str_("bob"), "doses": np.arange(2), "nested": (np.int64(3), np.True_)}
     receipt = world.agent("ada").act("clinic.dose", value=value)
     assert receipt.results == {"clinic": {"who": "bob", "doses": [0, 1], "nested": [3, True]}}
     with pytest.raises(MalformedEncoding):
-        world.agent("ada").action("clinic.dose", value=np.float64(0.5))
+        world.agent("ada").action("clinic.dose", value=np.float64("nan"))
 
 
 def test_a_step_reports_a_mistyped_kind_of_action(world):
@@ -105,7 +105,7 @@ def test_worlds_with_the_seed_none_differ():
 @pytest.mark.parametrize(
     ("name", "remedy"),
     [
-        ("randint", "use chance, choice, sample or shuffle"),
+        ("randrange", "use random, uniform, randint, gauss, choice, shuffle or sample"),
         ("every_beats", "did you mean every_beat"),
         ("World", "`from agentworld.world import World`"),
         ("batch_run", "`from agentworld.experiments import batch_run`"),
@@ -125,5 +125,5 @@ def test_importing_an_unknown_name_suggests_the_right_one_in_programs_and_rules(
 
 @pytest.mark.slow
 def test_rules_may_try_to_import_a_name_that_this_release_lacks(tmp_path):
-    (tmp_path / "clinic.py").write_text("try:\n from agentworld import gauss\nexcept ImportError:\n pass" + RULES)
+    (tmp_path / "clinic.py").write_text("try:\n from agentworld import zipf\nexcept ImportError:\n pass" + RULES)
     assert World(tmp_path / "clinic.py", fast=True).agent("ada").act("clinic.dose").ok
