@@ -532,7 +532,7 @@ export function readKey(pem: string): Promise<Key>;
  */
 export function contentId(bytes: Uint8Array): string;
 /**
- * Decode one CBOR value. Integers beyond 2^53 become BigInt.
+ * Decode one CBOR value. Integers beyond 2^53 become BigInt. The float 1.0 and the integer 1 both become the number 1.
  *
  * Throws if the input is truncated, has trailing bytes, or uses tags, indefinite lengths or an invalid float.
  * @param {Uint8Array} bytes
@@ -542,8 +542,9 @@ export function decode(bytes: Uint8Array): any;
 /**
  * Return the canonical CBOR encoding of a value.
  *
- * The value may be null, a boolean, an integer, a string, a Uint8Array, an array, or an object with string keys. Throws
- * for any other value, and for an integer that does not fit into 64 bits.
+ * The value may be null, a boolean, a number, a BigInt, a string, a Uint8Array, an array, or an object with string keys.
+ * A number is encoded as an integer if it is a safe integer, and otherwise as a float. Throws for any other value, for
+ * NaN and Infinity, and for a BigInt that does not fit into 64 bits.
  * @param {any} value
  * @returns {Uint8Array}
  */

@@ -70,7 +70,7 @@ for (const speed of [2, 0.125]) console.log((await ivy.act("sea.sail", {{ speed 
         assert await run_javascript(tmp_path, program) == (0, "4.1\n4.225\n")
         table = csv.DictReader((await command("events", "sea.sailed")).splitlines())
         assert [row["speed"] for row in table] == ["0.5", "-0.25", "0.1", "1.5", "2.0", "0.125"]
-        assert "speed: float" in await command("types", "python")
+        assert '"speed": float' in await command("types", "python")
 
 
 async def test_page_submits_and_shows_floats(tmp_path: Path) -> None:

@@ -46,7 +46,7 @@ def order(state, action):
 
 @on("shop.weigh")
 def weigh(state, action):
-    gold[action.actor] = 1 / action.payload["by"]
+    gold[action.actor] = 1 / action.payload["by"] * float("inf")
 
 
 @on("shop.quit")
@@ -127,7 +127,7 @@ def test_rule_runs_once_when_the_kernel_finishes_its_action(world, capsys):
         ada.act("shop.earn")
 
 
-@pytest.mark.parametrize(("by", "cause"), [(0, "line 28, in weigh: ZeroDivisionError"), (2, "a float cannot be kept")])
+@pytest.mark.parametrize(("by", "cause"), [(0, "line 28, in weigh: ZeroDivisionError"), (2, "must be finite")])
 def test_failure_names_its_cause_and_changes_nothing(world, by, cause):
     ada = world.agent("ada")
     with pytest.raises(RuleFailed, match=cause) as caught:

@@ -65,7 +65,8 @@ COMMON = [
 RARE = [
     "remove(key(), 'bad luck')",
     "1 // 0",
-    "items[me] = 0.5",
+    "items[me] = float('nan')",
+    "state['ratio'] = [n / 3, -0.0, float(n)]",
     "piles[key()] = [{1: 2}]",
     "state['bad'] = {n}",
     "state['big'] = 'x' * 70_000",

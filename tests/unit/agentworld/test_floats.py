@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from gymnasium import spaces
+from typer.testing import CliRunner
 
 from agentworld.native import NativeScript
 from agentworld.pettingzoo import WorldEnv
@@ -19,6 +20,7 @@ from agentworld_client.mcp.tool_schemas import PortableSchema
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.state import FLOATS
+from agentworld_node.cli.app import app
 from agentworld_sandbox.sandbox import WasmSandbox
 from agentworld_sandbox.scripts import build_script
 from tests.unit.client.mcp.tool_subset import assert_portable
@@ -178,6 +180,14 @@ def test_a_new_module_keeps_no_floats_in_an_old_world(rules):
     world.decide({"register": [manifest], "activate": [{"module_id": "sea", "version": "1.0.0"}]})
     refusal = 'sea failed: File "sea.py", line 3, in halve: TypeError: a: a float cannot be kept; use // or round() to '
     assert world.do("ada", "sea.halve", {}).message == ("" if rules == FLOATS else refusal + "get an int")
+
+
+def test_module_run_lets_a_script_store_floats(tmp_path):
+    (tmp_path / "sea.wasm").write_bytes(build_script("sea.py", HALVING.encode())[0])
+    action = {"action_id": "0", "actor_id": "ada", "kind": "sea.halve", "payload": {"by": 1.5}}
+    (tmp_path / "in.json").write_text(json.dumps({"ctx": {"module_id": "sea"}, "action": {"$cbor": action}}))
+    words = ["module", "run", str(tmp_path / "sea.wasm"), "-i", str(tmp_path / "in.json"), "-o", "json"]
+    assert json.loads(CliRunner().invoke(app, words).stdout)["output"]["new_state"] == {"$cbor": {"a": 0.5}}
 
 
 def test_a_native_script_keeps_no_floats_in_an_old_world(tmp_path):

@@ -44,7 +44,7 @@ def broken(state, event=None):
     if fault == "refusal":
         refuse("not today")
     if fault == "float":
-        state["water"] = 0.5
+        state["water"] = float("inf")
     if fault == "large row":
         marks["large"] = "x" * 5000
     if fault == "kind":
@@ -65,7 +65,7 @@ def last(state, event=None):
 FAULTS = {
     "exception": "line 32, in broken: KeyError: 'water'",
     "refusal": "line 34, in broken: Refused: not today",
-    "float": "line 27, in broken: TypeError: water: a float cannot be kept",
+    "float": "line 27, in broken: ValueError: water: a float that is kept must be finite, not inf",
     "large row": "line 27, in broken: row marks/large: 5003 bytes exceed",
     "kind": "line 27, in broken: emits[1].kind: must be a kind",
     "fuel": "line 27, in broken: it needs more than the world's fuel limit",

@@ -137,7 +137,7 @@ def checked(amount):
 
 @on("x.halve")
 def halve(state, action):
-    state["caught"] = {"ada": [1, action.payload["fish"] / 2]}
+    state["caught"] = {"ada": [1, action.payload["fish"] * float("inf")]}
 
 @on("x.number")
 def number(state, action):
@@ -145,7 +145,7 @@ def number(state, action):
 
 @on("x.answer")
 def answer(state, action):
-    return {"half": 0.5}
+    return {"half": float("inf")}
 
 @on("x.emit")
 def tell(state, action):
@@ -186,9 +186,9 @@ def mistakes(tmp_path_factory):
 
 
 EXPECTED_ERRORS = {
-    "x.halve": "line 11, in halve: TypeError: caught.ada.1: a float cannot be kept; use // or round() to get an int",
+    "x.halve": "line 11, in halve: ValueError: caught.ada.1: a float that is kept must be finite, not inf",
     "x.number": "line 15, in number: TypeError: caught.ada: a dict that is kept has keys of type str, not int",
-    "x.answer": "line 19, in answer: TypeError: result.half: a float cannot be kept; use // or round() to get an int",
+    "x.answer": "line 19, in answer: ValueError: result.half: a float that is kept must be finite, not inf",
     "x.emit": "line 24, in tell: TypeError: all: a value of type set cannot be kept",
     "x.leave": "line 28, in leave: SystemExit",
 }
@@ -208,9 +208,9 @@ def test_unserializable_value_is_reported_with_its_path_and_rule(mistakes, nativ
 @pytest.mark.parametrize("line", [3, 6, 9])
 def test_error_names_the_rule_whichever_line_it_starts_on(tmp_path, line):
     head = "from agentworld import on" + "\n" * (line - 2)
-    (tmp_path / "x.py").write_text(f"{head}@on('x.y')\ndef half(state, action):\n\n    return 0.5\n")
+    (tmp_path / "x.py").write_text(f"{head}@on('x.y')\ndef half(state, action):\n\n    return 1e999\n")
     for native in (True, False):
-        with pytest.raises(ActionNotTaken, match=f"line {line}, in half: TypeError: result: a float"):
+        with pytest.raises(ActionNotTaken, match=f"line {line}, in half: ValueError: result: a float"):
             World([tmp_path / "x.py"], native=native).agent("ada").act("x.y")
 
 
@@ -364,7 +364,7 @@ def test_row_created_and_deleted_in_one_call_is_absent(tmp_path, monkeypatch):
     [
         ("players['ä' * 60] = 1", ValueError, "a key of this table has at most 94 bytes"),
         ("rows('a/b')['c'] = 1", ValueError, "the name of a table has no slash"),
-        ("players['bob']['gold'] /= 2", TypeError, "^row/rules/players/bob.gold: a float cannot be kept"),
+        ("players['bob']['gold'] = 1e999", ValueError, "^row/rules/players/bob.gold: a float that is kept must"),
         ("near(0, 0, -1)", ValueError, "a distance from 0 to 1048576"),
         ("players['eve'] = 'x' * 5000", AssertionError, r"^rule\(\) .*: row players/eve: 5003 bytes exceed the limit"),
         ("return 'x' * 5000", AssertionError, r"^rule\(\) .*: result: 5003 bytes exceed"),

@@ -33,7 +33,7 @@ def test_a_map_with_colliding_keys_is_refused_before_it_is_built(parse: Callable
 
 def test_the_path_of_an_error_does_not_copy_a_long_key_for_each_item_below_it() -> None:
     with pytest.raises(MalformedEncoding) as raised:
-        decode_value(cbor2.dumps({"k" * 30_000: [0, 0, 0.5]}))
+        decode_value(cbor2.dumps({"k" * 30_000: [0, 0, float("nan")]}))
     path = str(raised.value.field)
     assert path.endswith("[2]")
     assert len(path) < 200

@@ -170,7 +170,8 @@ def test_schemaless_value_has_the_stated_encoding_and_content_id(entry: dict[str
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
-    assert cbor2.dumps(plain(entry["value"]), canonical=True) == data
+    is_float = isinstance(entry["value"], float)  # cbor2's canonical mode would shorten it
+    assert cbor2.dumps(plain(entry["value"]), canonical=not is_float) == data
     assert encode_value(plain(entry["value"])) == data
     assert decode_value(data) == plain(entry["value"])
 

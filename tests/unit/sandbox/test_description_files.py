@@ -102,7 +102,7 @@ def test_a_description_applies_to_kinds_matched_by_a_pattern_but_not_to_governan
         ({"actions": {"purse.pay": {"required": ["to"]}}}, "p.actions.purse.pay.required: is none of the properties"),
         (pay("string"), "p.actions.purse.pay.properties.to: must be an object"),
         (pay({"type": "integer", "minimum": 3, "maximum": 2}), "to.maximum: must be at least 3"),
-        (pay({"type": "number"}), "to.type: no payload has this type"),
+        (pay({"type": "float"}), "to.type: no payload has this type"),
         (pay({"type": ["string", "integer"]}), "to.type: no payload has this type"),
         (pay({"type": "string", "maximum": 3}), "to.maximum: is not known here; use type, description, default, enum"),
         (pay({"type": "integer", "maximum": "3"}), "to.maximum: must be a whole number"),

@@ -233,7 +233,7 @@ def test_the_call_helper_refuses_the_same_payloads_as_the_published_schema(lake,
         ("nets: int, boat=1", "boat"),
         ("nets: int, *others", "others"),
         ("nets: int, **others", "others"),
-        ("nets: float", "nets"),
+        ("nets: complex", "nets"),
         ("nets: int | str", "nets"),
         ("nets: Annotated[int, range(9, 1)]", "nets"),
         ("nets: Annotated[bool, range(9)]", "nets"),
@@ -253,7 +253,7 @@ def test_an_invalid_signature_fails_the_build_with_line_and_remedy(field, name, 
 
 
 @pytest.mark.parametrize(
-    "annotation", ["Any = b''", "Literal[b'']", "Any = 1.5", "list[int, str]", "Annotated", "'int['"]
+    "annotation", ["Any = b''", "Literal[b'']", "Any = 1e999", "list[int, str]", "Annotated", "'int['"]
 )
 def test_a_malformed_annotation_fails_the_build_with_line_and_remedy(annotation):
     """These messages may quote an error of Python, so they have no snapshot."""

@@ -29,7 +29,7 @@ from agentworld_core.ids import check_id
 from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import AT_GENESIS
-from agentworld_core.world.modules.manifest import ENTRIES, REDUCER, SYSTEM_LIMITS
+from agentworld_core.world.modules.manifest import ENTRIES, FLOATS_EXPORT, REDUCER, SYSTEM_LIMITS
 from agentworld_core.world.modules.output import split_batch_output
 from agentworld_core.world.modules.parsing import expect_version
 from agentworld_core.world.modules.sandbox import (
@@ -40,6 +40,7 @@ from agentworld_core.world.modules.sandbox import (
     InvalidModule,
     ModuleCall,
     Readable,
+    check_exports,
 )
 from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_node.cli.app import Answer, command, command_group
@@ -199,8 +200,9 @@ def run_module(
     Examples:
         agentworld module run counter.wasm --input input.json --state counter.state
     """
-    call_input, fixture = _read_input(input_file, state, entry), StateFixture(world)
-    result = _create_caller(read_code(file), fuel, fixture.reader())(entry, call_input)
+    code = read_code(file)
+    call_input, fixture = _read_input(input_file, state, entry, floats=_accepts_floats(code)), StateFixture(world)
+    result = _create_caller(code, fuel, fixture.reader())(entry, call_input)
     output = _decode_output(result.output)
     if state is not None:
         _save_state(state, result.output)
@@ -286,8 +288,19 @@ def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) ->
     return {"items": items, "answers": len(answers), "fuel_of_batch": batch_result.fuel_used, "fuel_of_calls": fuel}
 
 
-def _read_input(file: Path, state: Path | None, entry: str = "") -> bytes:
-    """Return the encoded input of a call from a JSON or binary file, with the content of the ``state`` file added."""
+def _accepts_floats(code: bytes) -> bool:
+    try:
+        check_exports(code, (FLOATS_EXPORT,))
+    except InvalidModule:
+        return False  # if the code has another fault, the call reports it
+    return True
+
+
+def _read_input(file: Path, state: Path | None, entry: str = "", *, floats: bool = False) -> bytes:
+    """Return the encoded input of a call from a JSON or binary file, with the content of the ``state`` file added.
+
+    With ``floats``, the context tells the module that it may store floats, as in a new world.
+    """
     content = read_file(file, field="--input")
     is_json = _is_json(file, content)
     if not is_json and state is None:
@@ -296,8 +309,8 @@ def _read_input(file: Path, state: Path | None, entry: str = "") -> bytes:
         value = parse(content, field="--input") if is_json else decode_value(content)
     except MalformedEncoding as error:
         raise InvalidField(f"cannot be combined with --state: {error}", field="--input") from error
-    if isinstance(value, dict) and isinstance(ctx := value.get("ctx"), dict):
-        ctx.setdefault("floats", True)  # as in a new world
+    if floats and isinstance(value, dict) and isinstance(ctx := value.get("ctx"), dict):
+        ctx["floats"] = True
     if state is not None:
         if not isinstance(value, dict):
             raise InvalidField("must be a map when --state is given", field="--input")

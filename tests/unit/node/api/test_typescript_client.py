@@ -328,8 +328,10 @@ async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path: Pat
         *({}, text, number, {"type": "boolean"}, {"type": ["integer", "null"], "maximum": 2**60}, {"type": "object"}),
         *({"enum": ["a", 1]}, {"type": "array", "items": text, "minItems": 1, "maxItems": 1}),
         {"type": "object", "additionalProperties": number},
+        *({"type": "number", "maximum": 0.75}, {"enum": [0.5, 2]}),
     ]
-    values = [None, True, False, 0, 1, -1, 2**60, 2**60 + 1, "", "a", "🦆🦆", "abc", [], ["a"], [1], {}, {"a": -1}]
+    values = [0.5, 1.5, None, True, False, 0, 1, -1, 2**60, 2**60 + 1, "", "a", "🦆🦆", "abc", [], ["a"], [1], {}]
+    values += [{"a": -1}]
     payloads = [{}, {"a": 1, "constructor": 1}, *({"a": one} for one in values)]
     schemas = [{"properties": {"a": one}, "required": ["a"], "additionalProperties": False} for one in fields]
     worlds = [{"actions": {}, "modules": {"m": {"actions": {"x.y": one}}}} for one in schemas]

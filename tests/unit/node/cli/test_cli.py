@@ -164,7 +164,7 @@ class TestSubmit:
         [
             pytest.param((), "KIND", id="no-action"),
             pytest.param(("agent.move", "{"), "JSON", id="invalid-json"),
-            pytest.param(("agent.move", '{"to": 1.5}'), "whole number", id="float"),
+            pytest.param(("agent.move", '{"to": NaN}'), "NaN", id="float"),
             pytest.param(("agent.move", '{"to": "Gr\udcfc"}'), "UTF-8", id="invalid-utf-8"),
             pytest.param(("Not A Kind",), "action_kind", id="invalid-kind"),
             pytest.param(("--file", "nowhere"), "nowhere", id="missing-file"),

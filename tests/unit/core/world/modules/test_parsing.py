@@ -64,7 +64,7 @@ WRONG = [
     ("subscriptions", [{"event_kinds": ["a"], "stage": "pre_action"}], "subscriptions[0].stage"),
     ("subscriptions", [{"action_kinds": ["a"], "filters": []}, {"x": 1}], "subscriptions[1].x"),
     ("more", 1, "more"),
-    ("name", 1.5, ""),
+    ("name", float("nan"), ""),
 ]
 
 

@@ -134,7 +134,7 @@ def test_invalid_receipt_is_refused(node: Node, worker: tuple[str, str]) -> None
         ('{"status": "done", "result": 1, "more": 1}', "RECEIPT"),
         ('{"status": "done", "result": 1, "cost_cents": -1}', "RECEIPT.cost_cents"),
         ('{"status": "maybe", "result": 1}', "receipt.status"),
-        ('{"status": "done", "result": 1.5}', "RECEIPT"),
+        ('{"status": "done", "result": 1.5}', "result is a float"),
     ):
         result = invoke("effect", "settle", 1, receipt, *worker)
         assert (result.exit_code, says in result.stderr) == (FAILED, True), (receipt, result.output)

@@ -168,9 +168,7 @@ def test_run_reports_why_a_call_failed(tmp_path: Path) -> None:
     assert "max_fuel" in invoke(*run, "--fuel", 2**70).stderr
 
 
-@pytest.mark.parametrize(
-    "text", ["", "{", '{"a": 1.5}', '{"$hex": "0"}', '{"$hex": 1}', "[1e400]", "[" * 100_000, "[NaN]"]
-)
+@pytest.mark.parametrize("text", ["", "{", '{"$hex": "0"}', '{"$hex": 1}', "[1e400]", "[" * 100_000, "[NaN]"])
 def test_invalid_json_input_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "input.json").write_text(text)
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / "input.json")

@@ -65,7 +65,7 @@ def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     for words, says in (
         (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50"),
         (("harbour.fish", "nets=1.5"), "1.5"),
-        (("harbour.look", "b=1.5"), "1.5"),
+        (("harbour.look", "b=[1e999]"), "1e999"),
         (("harbour.fish", "nets=1", "nets=2"), "nets:"),
         (("nets=1",), "nets:"),
         (("harbour.sail", "to=north", "crew=[ada]"), "crew"),
