@@ -10,7 +10,7 @@ from agentworld.emulation.errors import NotReproducible
 
 # These two are the internal representation of None and the address of the type frozenset in python.wasm.
 _NONE = 6
-_FROZENSET = 82_640
+_FROZENSET = 82_704
 
 
 def hash_of(value: Any) -> int:
