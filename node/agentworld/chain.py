@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from agentworld.failures import Reporter, find_failures
+from agentworld.failures import Reporter, find_failures, find_limit_remedy
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.rule_failures import RuleFailure
 from agentworld_core.errors import AgentWorldError, InvalidField, WrongWorld
@@ -19,7 +19,6 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Recei
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
@@ -120,10 +119,9 @@ class MemoryChain:
             + self.reporter.describe(failures)
         )
         error = VerificationFailed(message, height=failures[0].height, place="block.event_root")
-        if failures[0].code in ("out_of_fuel", "step_limit_exceeded"):
-            error.remedy = f"repeat the run with a fuel_limit above {fuel_limit_of(self.state.tree):_}"
-        else:
-            error.remedy = "repeat the run without native=True to see the same failure"
+        error.remedy = (
+            find_limit_remedy(failures, self.state.tree) or "repeat the run without native=True to see the same failure"
+        )
         return error
 
     async def grown(self) -> None:

@@ -22,8 +22,10 @@ from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.execution import MAX_CASCADE
+from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, fuel_limit_of
 from agentworld_core.world.modules.output import ACTION, kinds_of
 from agentworld_core.world.modules.rule_schema import rules_triggered_by
+from agentworld_core.world.tree import Tree
 
 MAX_FAILURES_SHOWN = 10
 
@@ -99,6 +101,8 @@ class Reporter:
         text = f"module {failure.module_id} failed {trigger} ({failure.code})"
         if failure.detail:
             text += f": {failure.detail}"
+        if "MemoryError" in failure.detail:
+            text += "; a call frees no memory until it ends, so do less at once, or in parts at beats"
         if _LINE_NUMBER.search(failure.detail) or failure.module_id not in self._scripts:
             return text
         # Most limits are checked after the call, so the interpreter cannot name a line. The kernel names the rule only
@@ -107,6 +111,17 @@ class Reporter:
         if key not in self._rule_names:
             self._rule_names[key] = _describe_rules(*self._scripts[failure.module_id], failure.trigger)
         return text + self._rule_names[key]
+
+
+def find_limit_remedy(failures: Sequence[RuleFailure], tree: Tree) -> str | None:
+    """Return the remedy if a replay has failed at a limit that rules in CPython do not have, and None otherwise."""
+    is_out_of_fuel = any(failure.code in ("out_of_fuel", "step_limit_exceeded") for failure in failures)
+    if not is_out_of_fuel and not any("MemoryError" in failure.detail for failure in failures):
+        return None
+    cause, limit = "rules in CPython have no limit on fuel or memory", fuel_limit_of(tree)
+    if limit < MAX_FUEL_LIMIT:
+        return f"{cause}, so repeat the run with a fuel_limit above {limit:_}"
+    return f"{cause}, and fuel_limit cannot be higher; do less in one call, such as a part of the agents at each beat"
 
 
 def find_failures(

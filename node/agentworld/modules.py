@@ -87,7 +87,8 @@ def _build_cached(path: Path, source: bytes, imports: tuple[tuple[str, bytes], .
         code, manifest = build_script(path.name, source, beside=Path(directory) if imports else None, native=native)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
         message = f"builds to a module of {len(code)} bytes, but the limit for a genesis is {MAX_GENESIS_MODULE_BYTES}"
-        raise InvalidField(message, field=path.name, remedy="create large data in a rule instead of in start()")
+        remedy = "pass large data as World(..., rows=...), or create it in a rule, instead of a parameter or start()"
+        raise InvalidField(message, field=path.name, remedy=remedy)
     return genesis_module(manifest, code)
 
 

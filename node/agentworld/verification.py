@@ -12,7 +12,7 @@ from itertools import zip_longest
 from typing import Any, ClassVar
 
 from agentworld.chain import MemoryChain
-from agentworld.failures import Reporter
+from agentworld.failures import Reporter, find_limit_remedy
 from agentworld.fast.actions import to_signed
 from agentworld.fast.chain import FastChain
 from agentworld.fast.scripts import FastSandbox
@@ -30,7 +30,6 @@ from agentworld_core.messages import ActionEnvelope, Receipt, WorldEvent
 from agentworld_core.signing import Signer
 from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED, STEP_STARTED
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_EMITTED, MODULE_STATE_UPDATED
-from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.views import MAX_VIEW_FUEL
 
@@ -213,9 +212,8 @@ def _build_error(run: MemoryChain, height: int, difference: str, failures: Seque
     sandbox = run.state.sandbox
     scripts = sandbox.scripts.values() if isinstance(sandbox, FastSandbox) else ()
     changed = [name for script in scripts for name in script.changed_globals()]
-    if any(failure.code in ("out_of_fuel", "step_limit_exceeded") for failure in failures):
-        limit = fuel_limit_of(run.state.tree)
-        remedy = f"rules in CPython use no fuel, so repeat the run with a fuel_limit above {limit:_}"
+    if limit_remedy := find_limit_remedy(failures, run.state.tree):
+        remedy = limit_remedy
     elif changed:
         remedy = (
             f"the rules have changed a global variable ({', '.join(changed)}), which a real world resets after each "

@@ -62,6 +62,18 @@ def export_fork_state(chain: ChainState) -> FirstState:
     )
 
 
+def pack_state(tree: Tree, world_id: str, *, genesis_hash: str, height: int) -> FirstState:
+    """Export a state that belongs to no chain, and so has no governance. Raises TooLarge as ``export_fork_state``."""
+    return FirstState(
+        world_id=world_id,
+        genesis_hash=genesis_hash,
+        height=height,
+        state_root=tree.root,
+        governance=(),
+        entries=_compress(tree, height),
+    )
+
+
 def with_agent_keys(state: FirstState, keys: Mapping[str, bytes]) -> FirstState:
     """Return a copy of a fork's initial state in which the given agents have new public keys.
 

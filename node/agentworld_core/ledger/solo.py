@@ -25,6 +25,8 @@ from agentworld_core.messages import (
 )
 from agentworld_core.signing import Signer, add_signature, sign
 
+_MEMBER_ID = "solo"
+
 
 def solo_genesis(
     world_id: str,
@@ -40,7 +42,7 @@ def solo_genesis(
     ``signer`` holds the validator's key, and ``governor`` holds the only governance key.
     """
     member = Member(
-        member_id="solo",
+        member_id=_MEMBER_ID,
         peer_id=peer_id_of(signer.public_key),
         keys=(key_entry(signer.public_key, 1),),
         weight=1,
@@ -63,6 +65,12 @@ def solo_genesis(
         modules=tuple(modules),
     )
     return add_signature(genesis, governor)
+
+
+def is_solo(chain: ChainState) -> bool:
+    """Return whether a chain has the membership that ``solo_genesis`` creates, as every in-process world does."""
+    members = chain.directory_at(chain.next_height).members
+    return chain.parameters.leaseless and [member.member_id for member in members] == [_MEMBER_ID]
 
 
 def solo_header(chain: ChainState, signer: Signer, *, time_ms: int) -> HeaderInput:

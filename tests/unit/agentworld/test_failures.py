@@ -132,11 +132,11 @@ def test_a_strict_world_stops_at_the_first_failure(pond):
 )
 def test_each_kind_of_rule_and_each_limit_is_reported_with_its_rule(pond, kind, trigger, rule):
     expected = rf'(?s)failed on {trigger} .*"pond.py", line \d+, in {rule}\b'
-    world = World([pond])
+    world = World([pond], fuel_limit=10_000_000)
     with pytest.warns(RuleFailedWarning, match=expected):
         world.step([world.agent("ada").action(kind)])
     with pytest.raises(RuleFailed, match=expected):
-        World([pond], strict=True).agent("ada").act(kind)
+        World([pond], strict=True, fuel_limit=10_000_000).agent("ada").act(kind)
 
 
 def test_failed_rule_warns_in_addition_to_refusing_the_action(pond):

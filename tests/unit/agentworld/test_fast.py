@@ -205,7 +205,8 @@ def test_archive_of_a_fast_run_can_be_continued_with_its_built_modules(world, tm
 
 
 @pytest.mark.slow
-def test_step_beyond_the_limits_of_a_block_is_verified(world):
+def test_step_beyond_the_limits_of_a_block_is_verified(shop):
+    world = World(shop, fast=True, strict=True, fuel_limit=10_000_000)
     ada = world.agent("ada")
     receipts = world.step([ada.action("shop.earn") for _ in range(1_500)], ms=1_000)
     assert all(receipt.ok for receipt in receipts)
@@ -237,11 +238,12 @@ def test_verify_names_a_global_variable_and_writes_no_archive(world, tmp_path):
     assert not (tmp_path / "run.tar").exists()
 
 
-def test_verify_explains_that_a_rule_needs_more_fuel(shop, world):
+def test_verify_explains_that_a_rule_needs_more_fuel(shop):
+    world = World(shop, fast=True, fuel_limit=10_000_000)
     world.agent("ada").act("shop.count")
     with pytest.raises(RunDiffers, match=r"(?s)out_of_fuel.*fuel_limit above 10_000_000"):
         world.verify()
-    generous = World(shop, fast=True, fuel_limit=2_000_000_000)
+    generous = World(shop, fast=True)
     generous.agent("ada").act("shop.count")
     assert generous.verify().actions == 2
 
@@ -286,7 +288,7 @@ def test_verify_compares_the_final_views(tmp_path):
 @pytest.mark.slow
 def test_verify_explains_that_a_view_needs_too_much_fuel(tmp_path):
     (path := tmp_path / "glance.py").write_text(GLANCE)
-    world = World(path, fast=True, fuel_limit=2_000_000_000, WORK=200_000)
+    world = World(path, fast=True, WORK=200_000)
     assert world.agent("ada").view()["failed_views"] == []
     with pytest.raises(RunDiffers, match=r"(?s)view of ada.*out_of_fuel.*line 15.*fuel_limit does not raise"):
         world.verify()

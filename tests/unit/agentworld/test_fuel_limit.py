@@ -1,17 +1,19 @@
-"""An in-process world can raise its fuel limit, and names the line and the setting when a rule exceeds it."""
+"""An in-process world has the highest limits, and names the line and the remedy when a rule exceeds one."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_client.errors import VerificationFailed
+from agentworld_node.cli.app import app
 
 pytestmark = pytest.mark.slow
 
-CROWD = """from agentworld import chance, every_beat, on, rows
+CROWD = """from agentworld import chance, emit, every_beat, on, rows
 
 people = rows("people")
 
@@ -27,7 +29,33 @@ def live(state):
         person = people.setdefault(str(number), {"x": 0, "y": 0, "age": 0})
         person["x"], person["y"] = chance(100), chance(100)
         person["age"] += 1
+    for key, person in people.items():
+        emit("crowd.aged", key=key, age=person["age"])
+
+@on("crowd.spin")
+def spin(state, action):
+    while True: pass
+
+@on("crowd.exceed")
+def exceed(state, action, limit: str):
+    if limit == "rows":
+        people.update({str(number): 1 for number in range(1025)})
+    elif limit == "events":
+        for _ in range(65): emit("crowd.said")
+    elif limit == "output":
+        emit("crowd.said", text="x" * 300_000)
+    elif limit == "row":
+        people["ada"] = "x" * 5_000
+    else:
+        state["grass"] = [1] * 250 * 250
 """
+CENSUS = """from agentworld import on_event
+
+@on_event("crowd.aged")
+def count(state, event):
+    state["heard"] = state.get("heard", 0) + 1
+"""
+ON_NODES = 10_000_000
 
 
 @pytest.fixture
@@ -36,15 +64,46 @@ def crowd(tmp_path: Path) -> Path:
     return tmp_path / "crowd.py"
 
 
-def test_one_rule_steps_ten_thousand_agents_that_have_a_row_each(crowd: Path, tmp_path: Path) -> None:
-    world = World(crowd, fuel_limit=2_000_000_000, strict=True)
-    world.step(ms=2_000)
-    assert [person["age"] for person in world.rows("crowd", "people").values()] == [2] * 10_000
-    world.export(tmp_path / "run.tar")
+@pytest.mark.parametrize("fast", [False, True])
+def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd: Path, tmp_path: Path, fast: bool) -> None:
+    world = World(crowd, strict=True, fast=fast)
+    world.step(ms=1_000)
+    assert [person["age"] for person in world.rows("crowd", "people").values()] == [1] * 10_000
+    assert len(world.events("crowd.aged")) == 10_000
+    world.verify(tmp_path / "run.tar")
+    result = CliRunner().invoke(app, ["verify", "--replay", str(tmp_path / "run.tar")])
+    assert result.exit_code == 0, result.output
+
+
+def test_another_module_receives_all_of_these_events(crowd: Path, tmp_path: Path) -> None:
+    (tmp_path / "census.py").write_text(CENSUS)
+    world = World([crowd, tmp_path / "census.py"], strict=True, fast=True)
+    world.step(ms=1_000)
+    assert world.module_state("census") == {"heard": 10_000}
+
+
+def test_an_endless_loop_ends_with_its_line(crowd: Path) -> None:
+    with pytest.raises(RuleFailed, match=r'(?s)cannot be higher.*stopped at: File "crowd.py", line 22, in spin'):
+        World(crowd, strict=True).agent("ada").act("crowd.spin")
+
+
+@pytest.mark.parametrize("limit", ["rows", "events", "output"])
+def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd: Path, tmp_path: Path, limit: str) -> None:
+    World(crowd, fuel_limit=ON_NODES).export(tmp_path / "run.tar")
+    copy = World.from_source(tmp_path / "run.tar", strict=True)
+    with pytest.raises(RuleFailed, match="raise fuel_limit"):
+        copy.agent("ada").act("crowd.exceed", limit=limit)
+    assert copy.fork("generous", fuel_limit=10**9).agent("ada").act("crowd.exceed", limit=limit).ok
+
+
+@pytest.mark.parametrize(("limit", "remedy"), [("state", "keep large data in rows"), ("row", "split it")])
+def test_a_limit_that_no_setting_raises_names_its_remedy(crowd: Path, limit: str, remedy: str) -> None:
+    with pytest.raises(RuleFailed, match=remedy):
+        World(crowd, strict=True, fast=True).agent("ada").act("crowd.exceed", limit=limit)
 
 
 def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit(crowd: Path) -> None:
-    world = World(crowd, strict=True)
+    world = World(crowd, strict=True, fuel_limit=ON_NODES)
     with pytest.raises(RuleFailed, match=r'(?s)raise fuel_limit.*stopped at: File "crowd.py", line 8, in count'):
         world.agent("ada").act("crowd.count", up_to=200_000)
     assert "line 8" not in str(world.events("module.call_failed"))
@@ -55,11 +114,11 @@ def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit
 
 def test_a_warning_names_the_line_at_a_beat(crowd: Path) -> None:
     with pytest.warns(RuleFailedWarning, match=r'(?s)at a beat.*stopped at: File "crowd.py", line 1[3-6], in live'):
-        World(crowd).step(ms=1_000)
+        World(crowd, fuel_limit=ON_NODES).step(ms=1_000)
 
 
 def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tmp_path: Path) -> None:
-    world = World(crowd, native=True, strict=True)
+    world = World(crowd, native=True, strict=True, fuel_limit=ON_NODES)
     world.agent("ada").act("crowd.count", up_to=200_000)
     with pytest.raises(VerificationFailed, match=r"(?s)height 2.*CPython.*crowd.count.*fuel_limit above 10_000_000"):
         world.export(tmp_path / "run.tar")

@@ -58,6 +58,14 @@ def test_first_example_prints_the_documented_output(capsys):
 
 
 @pytest.mark.slow
+def test_network_example_prints_the_documented_output(capsys):
+    rules, script = code_blocks("Start from data", "python", page=EXPERIMENTS)
+    Path("virus.py").write_text(rules)
+    run(script)
+    assert capsys.readouterr().out == documented_output("Start from data")
+
+
+@pytest.mark.slow
 def test_collector_example_prints_the_documented_tables(capsys):
     shutil.copy(ROOT / "examples/boltzmann/wealth.py", ".")
     run(example("Collect tables at each step"))

@@ -77,7 +77,7 @@ def native(request):
 
 
 def upgrade(scripts, children, *, native):
-    old = World(scripts[0], native=native, strict=True)
+    old = World(scripts[0], native=native, strict=True, fuel_limit=10_000_000)
     old.agent("ada").act("bank.open", children=children)
     return old.fork("new", scripts[1])
 
@@ -95,7 +95,7 @@ def test_actions_and_beat_rules_wait_until_all_migrations_have_finished(scripts,
 
 
 def test_new_world_does_not_wait_for_migrations(scripts, native):
-    world = World(scripts[1], native=native, strict=True)
+    world = World(scripts[1], native=native, strict=True, fuel_limit=10_000_000)
     assert world.agent("ada").act("bank.read").results == {"bank": [0]}
     world.step(ms=2000)
     assert world.module_state("bank")["beats"] == 2

@@ -435,7 +435,7 @@ def test_every_event_that_may_have_recipients_counts_as_a_secret(call, parts):
 def test_a_long_list_of_plain_items_is_checked_within_the_fuel(tmp_path):
     rules = tmp_path / "sums.py"
     rules.write_text('from agentworld import on\n@on("sums.add")\ndef add(state, action, ys: list[int]):\n    pass\n')
-    ada = World(rules, strict=True).agent("ada")
+    ada = World(rules, strict=True, fuel_limit=10_000_000).agent("ada")
     ada.act("sums.add", ys=[1] * 1000)
     with pytest.raises(ActionNotTaken, match="ys must be a list, each a whole number"):
         ada.act("sums.add", ys=[1] * 1000 + [True])

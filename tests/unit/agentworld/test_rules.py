@@ -115,7 +115,7 @@ def test_script_with_too_much_top_level_data_is_rejected(tmp_path):
 @pytest.mark.parametrize("native", [True, False])
 def test_failed_actions_are_charged_only_for_the_fuel_they_use(rules, native):
     """Otherwise, twenty mistyped actions would leave no room for other actions in their block."""
-    world = World([rules], native=native)
+    world = World([rules], native=native, fuel_limit=10_000_000)
     ada, bob = world.agents(["ada", "bob"])
     before = world.height
     with pytest.warns(RuleFailedWarning, match="TypeError"):

@@ -42,7 +42,7 @@ def town(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_season_matches_the_documented_result_and_conserves_gold(town):
-    world = World([town / "town.py"])
+    world = World([town / "town.py"], fuel_limit=10_000_000)
     found = await importlib.import_module("taxes").season(world, 100, 20)
     assert f"now: {found}\n" in PAGE
     gold = sum(one["gold"] for one in world.rows("town", "people").values())
@@ -51,7 +51,7 @@ async def test_season_matches_the_documented_result_and_conserves_gold(town):
 
 @pytest.mark.slow
 async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
-    world, folk = World([town / "town.py", town / "looks.py"]), importlib.import_module("folk")
+    world, folk = World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000), importlib.import_module("folk")
     folk.DICE.seed(1)
     living = asyncio.create_task(folk.main(world.connect))
     for _ in range(300):
@@ -98,7 +98,7 @@ def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
 
 @pytest.mark.slow
 async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks(town):
-    async with World([town / "town.py", town / "looks.py"]).connect(agent="ada") as ada:
+    async with World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000).connect(agent="ada") as ada:
         actions = actions_of(await ada.client.description())
     assert actions["town.build"]["description"].startswith("Makes a house")
     assert "news" in actions["town.tell"]["properties"]
@@ -106,7 +106,7 @@ async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks(t
 
 @pytest.mark.slow
 def test_gold_of_a_departed_agent_goes_to_the_town_chest(town):
-    world = World([town / "town.py", town / "looks.py"])
+    world = World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000)
     bob, eve = world.agents(["bob", "eve"])
     bob.act("town.sell", goods=bob.act("town.work").results["town"], price=20)
     bob.act("agent.leave")
@@ -116,7 +116,7 @@ def test_gold_of_a_departed_agent_goes_to_the_town_chest(town):
 
 @pytest.mark.slow
 def test_buyer_gets_the_cheapest_offer(town):
-    world = World([town / "town.py"])
+    world = World([town / "town.py"], fuel_limit=10_000_000)
     ada, bob, eve = world.agents(["ada", "bob", "eve"])
     for seller, price in ((ada, 100), (bob, 20)):
         goods = seller.act("town.work").results["town"]
@@ -133,7 +133,7 @@ def test_documented_feast_rule_and_its_test_work(town):
     names = {}
     exec(TEST, names)
     names["test_only_neighbors_get_bread"]()
-    world = World([town / "town.py"])
+    world = World([town / "town.py"], fuel_limit=10_000_000)
     bob, eve = world.agents(["bob", "eve"])
     for one in (bob, eve):
         one.act("town.work")
@@ -153,7 +153,7 @@ def test_the_tax_is_a_parameter(town):
 @pytest.mark.slow
 def test_python_and_c_lake_modules_give_the_same_state_events_and_results():
     def history(rules):
-        world = World([rules])
+        world = World([rules], fuel_limit=10_000_000)
         agents = world.agents(["b", "a", "ada", "zz", "c"])
         told = []
         for day in range(12):

@@ -202,7 +202,7 @@ def test_out_of_fuel_error_suggests_a_remedy(tmp_path):
         "from agentworld import on\n\n@on('sum.up')\ndef up(s, a):\n    sum(range(10**9))\n"
     )
     with pytest.raises(ActionNotTaken, match=r"sums failed: it needs more than the world's fuel limit of .*: raise"):
-        World([tmp_path / "sums.py"]).agent("ada").act("sum.up")
+        World([tmp_path / "sums.py"], fuel_limit=10_000_000).agent("ada").act("sum.up")
 
 
 def test_script_file_name_may_be_uppercase(tmp_path):

@@ -126,7 +126,7 @@ def test_a_rule_gets_its_fields_as_arguments_and_an_invalid_payload_is_refused(f
 
 @pytest.fixture(scope="module")
 def typed_world(file):
-    return World([file], strict=True)
+    return World([file], strict=True, fuel_limit=10_000_000)
 
 
 @pytest.mark.slow

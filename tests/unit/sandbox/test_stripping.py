@@ -164,5 +164,5 @@ def test_a_failure_never_names_a_line_of_the_stripped_library(tmp_path: Path) ->
         "@every_beat()\n@cache\ndef spin(state):\n    while True:\n        pass\n"
     )
     with pytest.raises(RuleFailed) as caught:
-        World(tmp_path / "sky.py", strict=True).step(ms=1000)
+        World(tmp_path / "sky.py", strict=True, fuel_limit=10_000_000).step(ms=1000)
     assert caught.value.failures[0].detail.startswith("a rule: ")

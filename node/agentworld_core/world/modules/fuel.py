@@ -6,6 +6,9 @@ that declares the maximum, as every Python script does. A module that declares l
 A call with more fuel can change more data, so the memory, the output and the changed rows of a call grow in proportion,
 each up to a fixed bound. The budgets of a block grow in proportion too. No limit except the fuel of a call ever falls
 below its default.
+
+From version 5 on, the numbers of events, calls and removed agents grow as well, so that one rule can step a whole
+population.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS, ModuleManifest
-from agentworld_core.world.state import FuelRecord
+from agentworld_core.world.state import SCALED_COUNTS, FuelRecord
 from agentworld_core.world.tree import Tree
 
 DEFAULT_FUEL_LIMIT = SYSTEM_LIMITS.max_gas
@@ -21,6 +24,10 @@ MIN_FUEL_LIMIT = 1_000_000
 MAX_FUEL_LIMIT = 10_000_000_000
 """The highest fuel limit, which is a few seconds of CPU time for one call."""
 MAX_SCALED_OUTPUT_BYTES = 2 * 1024 * 1024
+"""The most output of one call in protocol version 4. Later versions allow twice as much."""
+MAX_SCALED_COUNT = 65_536
+"""The most changed rows, events or removed agents of one call, and the most calls of one module in a block."""
+MAX_BLOCK_FACTOR = 4
 
 
 def fuel_limit_of(tree: Tree) -> int:
@@ -34,15 +41,33 @@ def scaled(default: int, fuel_limit: int) -> int:
     return max(default, default * fuel_limit // DEFAULT_FUEL_LIMIT)
 
 
-def with_fuel_limit(module: ModuleManifest, fuel_limit: int) -> ModuleManifest:
-    """Return a module's manifest with the limits that apply to it in a world with this fuel limit."""
+def scaled_count(default: int, fuel_limit: int) -> int:
+    """Return a limit on a number of items, which grows with the fuel limit up to ``MAX_SCALED_COUNT``."""
+    return min(scaled(default, fuel_limit), MAX_SCALED_COUNT)
+
+
+def block_factor(fuel_limit: int, rules: int) -> int:
+    """Return the factor by which a block may have more calls, events and output than by default."""
+    return min(scaled(1, fuel_limit), MAX_BLOCK_FACTOR) if rules >= SCALED_COUNTS else 1
+
+
+def with_fuel_limit(module: ModuleManifest, fuel_limit: int, rules: int) -> ModuleManifest:
+    """Return a module's manifest with the limits that apply to it under this fuel limit and protocol version."""
     limits = module.limits
     if fuel_limit == DEFAULT_FUEL_LIMIT or limits.max_gas != DEFAULT_FUEL_LIMIT:
         return module
+    max_output_bytes = MAX_SCALED_OUTPUT_BYTES
+    if rules >= SCALED_COUNTS:
+        max_output_bytes *= 2
+        # A module that declares less than the maximum may rely on that limit, for example to be called once per block.
+        if limits.max_emits == SYSTEM_LIMITS.max_emits:
+            limits = replace(limits, max_emits=scaled_count(limits.max_emits, fuel_limit))
+        if limits.max_call_rate == SYSTEM_LIMITS.max_call_rate:
+            limits = replace(limits, max_call_rate=scaled_count(limits.max_call_rate, fuel_limit))
     limits = replace(
         limits,
         max_gas=fuel_limit,
         max_mem_bytes=min(scaled(limits.max_mem_bytes, fuel_limit), SYSTEM_LIMITS.max_mem_bytes),
-        max_output_bytes=min(scaled(limits.max_output_bytes, fuel_limit), MAX_SCALED_OUTPUT_BYTES),
+        max_output_bytes=min(scaled(limits.max_output_bytes, fuel_limit), max_output_bytes),
     )
     return replace(module, limits=limits)

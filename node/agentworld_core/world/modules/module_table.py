@@ -21,7 +21,7 @@ from agentworld_core.world.modules.fuel import fuel_limit_of, with_fuel_limit
 from agentworld_core.world.modules.manifest import ACTION_STAGES, POST_EVENT, Filter, ModuleManifest, parse_manifest
 from agentworld_core.world.modules.patterns import KindIndex
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
-from agentworld_core.world.state import BeatRecord
+from agentworld_core.world.state import BeatRecord, read_rules
 from agentworld_core.world.tree import Tree
 
 CATCH_ALL = "*"
@@ -93,7 +93,7 @@ def open_table(tree: Tree) -> ModuleTable | None:
         if record is None:
             raise MalformedEncoding("an active module is not registered", field="state", value=key.decode())
         records.append(record)
-    return _build_table(tuple(records), fuel_limit_of(tree)) if records else None
+    return _build_table(tuple(records), fuel_limit_of(tree), read_rules(tree)) if records else None
 
 
 def last_beat(tree: Tree) -> BeatRecord | None:
@@ -106,9 +106,10 @@ def last_beat(tree: Tree) -> BeatRecord | None:
 
 
 @lru_cache(maxsize=_TABLE_CACHE_SIZE)
-def _build_table(records: tuple[bytes, ...], fuel_limit: int) -> ModuleTable:
+def _build_table(records: tuple[bytes, ...], fuel_limit: int, rules: int) -> ModuleTable:
     """Build the table from encoded registry records. The cache reuses it while the same modules are active."""
-    modules = [with_fuel_limit(parse_manifest(RegistryRecord.decode(data).manifest), fuel_limit) for data in records]
+    manifests = [parse_manifest(RegistryRecord.decode(data).manifest) for data in records]
+    modules = [with_fuel_limit(manifest, fuel_limit, rules) for manifest in manifests]
     subscriptions = [item for module in modules for item in module.subscriptions if item.stage in ACTION_STAGES]
     # A subscription to ``*`` matches the existing action kinds, but does not introduce custom ones.
     patterns = {pattern for item in subscriptions for pattern in item.kinds if pattern != CATCH_ALL}

@@ -19,9 +19,15 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.fork_state import export_fork_state
+from agentworld_core.ledger.solo import is_solo
 from agentworld_core.planning.topology import NEW_WORLD
+from agentworld_core.world.modules.capacity import DEFAULT_STATE_LIMIT, MAX_STATE_LIMIT, state_limit, state_size
+from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, fuel_limit_of
 from agentworld_core.world.modules.genesis_modules import with_new_version
+from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.module_table import open_table
+from agentworld_core.world.modules.output import MAX_ROWS
+from agentworld_core.world.state import SCALED_COUNTS, read_rules
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.genesis_options import FuelLimit, Seed, genesis_fields
@@ -87,7 +93,8 @@ async def fork(
 
     The fork has new keys and a different name, so actions and blocks of one world are not valid in the other. Agents,
     objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
-    verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them.
+    verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them. If the
+    original is an in-process world with the highest limits, the fork gets the default limits of a world on nodes.
 
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
 
@@ -114,13 +121,48 @@ async def fork(
         spec: dict[str, Any] = genesis_spec(initial_state, [manifest for manifest, _ in new_modules])
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
-        reading = minimal_manifests(name, genesis=spec | options)
+        limits = _limits_for_nodes(chain)
+        reading = minimal_manifests(name, genesis=spec | limits | options)
         write_fork(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
-    return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules])
+    lowered = {field: limit for field, limit in limits.items() if field not in options}
+    return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules], lowered)
 
 
-def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: list[dict[str, Value]]) -> Answer:
-    """Return the command's result: the fork's origin, its modules, and how to start it."""
+def _limits_for_nodes(chain: ChainState) -> dict[str, int]:
+    """Return the fields of ``spec.genesis`` that replace the default limits of an in-process world, if it is one.
+
+    A fork would otherwise inherit them, and any agent could then keep its nodes busy or fill their memory.
+    """
+    if not is_solo(chain) or read_rules(chain.tree) < SCALED_COUNTS:
+        return {}
+    limits = {}
+    if fuel_limit_of(chain.tree) == MAX_FUEL_LIMIT:
+        limits["fuelLimit"] = DEFAULT_FUEL_LIMIT
+    if state_limit(chain.tree) == MAX_STATE_LIMIT:
+        limits["maxStateBytes"] = max(DEFAULT_STATE_LIMIT, 2 * state_size(chain.tree))
+    return limits
+
+
+def _describe_limits(lowered: dict[str, int]) -> list[tuple[str, str]]:
+    """Return the lines that explain the limits which are lower in the fork than in its origin."""
+    pairs = []
+    if "fuelLimit" in lowered:
+        text = (
+            f"{lowered['fuelLimit']}, the default on nodes, while the in-process world had {MAX_FUEL_LIMIT}. "
+            f"One call can change {MAX_ROWS} rows and emit {SYSTEM_LIMITS.max_emits} events; if the rules need more, "
+            "fork with --fuel-limit"
+        )
+        pairs.append(("fuel limit", text))
+    if "maxStateBytes" in lowered:
+        text = f"{lowered['maxStateBytes']} bytes; to raise it later, run `agentworld proposal state-limit`"
+        pairs.append(("state limit", text))
+    return pairs
+
+
+def _fork_answer(
+    name: str, world_dir: Path, chain: ChainState, new_manifests: list[dict[str, Value]], lowered: dict[str, int]
+) -> Answer:
+    """Return the command's result: the fork's origin, its modules, its ``lowered`` limits, and how to start it."""
     port = "" if is_free(8080) else " --port 0"
     modules = [module_label(manifest) for manifest in new_manifests]
     replaced = {manifest["module_id"] for manifest in new_manifests}
@@ -139,6 +181,7 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
             pairs.append(("new rules", ", ".join(modules)))
             if old_names:
                 pairs.append(("kept rules", f"{old_names} (a file replaces only the module with the same name)"))
+        pairs += _describe_limits(lowered)
         pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Fork created", pairs)
         print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")
@@ -155,6 +198,7 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
             "state_root": chain.state_root,
         },
         "modules": modules,
+        **({"lowered_limits": lowered} if lowered else {}),
         "data": str(world_dir),
     }
     return Answer(document, print_text)

@@ -112,7 +112,8 @@ def test_the_size_of_a_result_is_limited() -> None:
     world = a_lake(lake=(lambda given: {"result": "x" * given["action"]["payload"]["fish"]}, AFTER))
     most = MAX_RESULT_BYTES - len(encode_value("x" * 1000)) + 1000
     assert fish(world, most).receipts[0].ok
-    assert fish(world, most + 1).receipts[0].message == "lake failed: result: 4097 bytes exceed the limit of 4096"
+    message = "lake failed: result: 4097 bytes exceed the limit of 4096: put large data into rows or events"
+    assert fish(world, most + 1).receipts[0].message == message
 
 
 def test_an_action_that_the_kernel_refuses_changes_no_module() -> None:

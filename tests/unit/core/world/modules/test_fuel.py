@@ -11,7 +11,7 @@ from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMI
 from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
-from agentworld_core.world.state import FUEL_LIMITS, MAX_PROTOCOL_VERSION, FuelRecord
+from agentworld_core.world.state import FUEL_LIMITS, MAX_PROTOCOL_VERSION, SCALED_COUNTS, FuelRecord
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, Program, failing, payload_of
 
 PLACE = 'File "lake.py", line 3, in fish'
@@ -19,11 +19,16 @@ MIB = 1024 * 1024
 
 
 def create_world(
-    program: Program, fuel_limit: int = 0, *, rules: int = FUEL_LIMITS, max_gas: int = DEFAULT_FUEL_LIMIT
+    program: Program,
+    fuel_limit: int = 0,
+    *,
+    rules: int = FUEL_LIMITS,
+    max_gas: int = DEFAULT_FUEL_LIMIT,
+    **declared: int,
 ) -> GovernedWorld:
     world = GovernedWorld(rules=rules)
     world.enter("ada")
-    limits = {**LIMITS, "max_gas": max_gas, **({"max_rows": 10**6} if fuel_limit else {})}
+    limits = {**LIMITS, "max_gas": max_gas, **({"max_rows": 10**6} if fuel_limit else {}), **declared}
     exports, events = ["reduce", RULE_ENTRY], [{"event_kinds": ["agent.moved"]}]
     world.install("lake", program, kind="reducer", exports=exports, subscriptions=events, limits=limits)
     if fuel_limit:
@@ -83,6 +88,38 @@ def test_rules_are_still_called_alone_after_one_has_used_a_high_limit() -> None:
 @pytest.mark.parametrize(("count", "codes"), [(2048, []), (2049, ["invalid_output"])])
 def test_twice_the_fuel_can_change_twice_the_rows(count: int, codes: list[str]) -> None:
     world = create_world(lambda _: {"rows": {f"fish/{index}": 1 for index in range(count)}}, 2 * DEFAULT_FUEL_LIMIT)
+    world.move("ada")
+    assert [failure["code"] for failure in failures_of(world)] == codes
+
+
+@pytest.mark.parametrize(
+    ("rules", "max_emits", "count", "details"),
+    [
+        (FUEL_LIMITS, 64, 65, ["65 emits, at most 64"]),
+        (SCALED_COUNTS, 64, 128, []),
+        (
+            SCALED_COUNTS,
+            64,
+            129,
+            ["129 emits, at most 128: raise fuel_limit (spec.genesis.fuelLimit), or do less at once"],
+        ),
+        (SCALED_COUNTS, 63, 64, ["64 emits, at most 63: raise max_emits in the module's manifest"]),
+    ],
+)
+def test_events_grow_with_the_fuel_from_version_5(rules: int, max_emits: int, count: int, details: list[str]) -> None:
+    output = {"emits": [{"kind": "lake.caught", "payload": {}}] * count}
+    world = create_world(lambda _: output, 2 * DEFAULT_FUEL_LIMIT, rules=rules, max_emits=max_emits)
+    world.move("ada")
+    assert [failure["detail"] for failure in failures_of(world)] == details
+
+
+@pytest.mark.parametrize(
+    ("rules", "count", "codes"),
+    [(FUEL_LIMITS, 257, ["invalid_output"]), (SCALED_COUNTS, 512, []), (SCALED_COUNTS, 513, ["invalid_output"])],
+)
+def test_removals_grow_with_the_fuel_from_version_5(rules: int, count: int, codes: list[str]) -> None:
+    output = {"remove": {f"a{index}": "" for index in range(count)}}
+    world = create_world(lambda _: output, 2 * DEFAULT_FUEL_LIMIT, rules=rules)
     world.move("ada")
     assert [failure["code"] for failure in failures_of(world)] == codes
 

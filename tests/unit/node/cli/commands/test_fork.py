@@ -114,6 +114,23 @@ def test_fork_can_replace_the_seed_and_the_fuel_limit(archive: Path, tmp_path: P
     assert (parameters.random_seed, parameters.fuel_limit) == ("8", 10**9)
 
 
+@pytest.mark.parametrize(
+    ("fuel_limit", "options", "expected"),
+    [(None, [], 10**7), (None, ["--fuel-limit", 10**9], 10**9), (10**8, [], 10**8)],
+)
+def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
+    tmp_path: Path, fuel_limit: int | None, options: list[object], expected: int
+) -> None:
+    world = World(fuel_limit=fuel_limit)
+    world.agent("ada")
+    world.export(tmp_path / "run.tar")
+    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test", *options)
+    parameters = world_parameters(read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource)
+    assert (parameters.fuel_limit or fuel_limit, parameters.max_state_bytes) == (expected, 128 * 2**20)
+    assert ("--fuel-limit" in result.stdout) == (expected == 10**7)
+    assert "state limit" in result.stdout
+
+
 def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
     assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
     result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")

@@ -1,0 +1,122 @@
+"""Convert the data for ``World(..., rows=...)`` into the state from which the world starts.
+
+The genesis embeds that state as it does for a fork, so every verifier can replay the run from the archive alone. The
+state stands for a parent world at height 0 that has only these rows. The hash of the rows takes the place of its
+genesis hash, so ``agentworld compare`` treats two runs from the same data as forks of one world.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from agentworld.handles import to_builtin
+from agentworld.values import DEEPEST, kept
+from agentworld_core.codec import encode_value
+from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
+from agentworld_core.ids import is_id
+from agentworld_core.ledger.fork_state import FirstState, pack_state
+from agentworld_core.world.modules.apply import change_rows
+from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.output import MAX_ROW_BYTES
+from agentworld_core.world.modules.state_records import RowRecord, RowTotals
+from agentworld_core.world.state import Meta, StateDraft, WorldRecord
+from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
+
+Tables = dict[tuple[str, str], dict[str, bytes]]
+"""The encoded rows of each table by key. A table is identified by its module's id and its name."""
+
+_PLAIN_TYPES = frozenset({str, int, bool, float, bytes, type(None)})
+
+
+def encode_tables(tables: Mapping[str, Any]) -> Tables:
+    """Validate and encode a program's data. Raises InvalidField with the table and the key of the first bad row."""
+    remedy = 'name each table after its module, as in rows={"virus.nodes": {...}} for rows("nodes") in virus.py'
+    if not isinstance(tables, Mapping):
+        raise InvalidField(f"must be a dict of tables, not a {type(tables).__name__}", field="rows", remedy=remedy)
+    encoded: Tables = {}
+    for name, content in tables.items():
+        module_id, _, table = str(name).partition(".")
+        if not is_id(module_id) or not table or "/" in table:
+            raise InvalidField("has a key that is not MODULE.TABLE", field="rows", value=name, remedy=remedy)
+        max_key_bytes = MAX_KEY_BYTES - len(RowRecord.key(module_id, f"{table}/"))
+        encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
+    return encoded
+
+
+def create_first_state(tables: Tables, time_ms: int) -> FirstState | None:
+    """Return the state for a genesis that has these rows, or None if there are none."""
+    if not any(tables.values()):
+        return None
+    draft = StateDraft(Tree.empty())
+    for (module_id, table), rows in tables.items():
+        change_rows(draft, module_id, {f"{table}/{key}": data for key, data in rows.items()})
+    data_hash = draft.tree().root
+    origin = WorldRecord(f"data-{data_hash[:12]}", data_hash)
+    draft.put(origin)
+    draft.put(Meta(tick=0, time_ms=time_ms, next_event=1))
+    try:
+        return pack_state(draft.tree(), origin.world_id, genesis_hash=data_hash, height=0)
+    except TooLarge as error:
+        remedy = "leave out the fields that no rule reads, or compute them in a rule"
+        raise InvalidField(error.message, field="rows", remedy=remedy) from error
+
+
+def check_row_counts(tree: Tree, modules: Iterable[ModuleManifest]) -> None:
+    """Raise InvalidField if a module starts with more rows than it may store."""
+    for module in modules:
+        count = (RowTotals.read(tree, module.module_id) or RowTotals()).count
+        if count > module.limits.max_rows:
+            message = f"has {count} rows for {module.module_id}, whose max_rows is {module.limits.max_rows}"
+            raise InvalidField(message, field="rows", remedy="put several items into each row")
+
+
+def _encode_table(content: Any, field: str, *, max_key_bytes: int) -> dict[str, bytes]:
+    if hasattr(content, "iterrows"):  # the items of a DataFrame are its columns
+        records = content.to_dict("records") or [{}] * len(content)  # without columns, it has no records
+        pairs: Iterable[tuple[Any, Any]] = zip(content.index, records, strict=True)
+    elif hasattr(content, "items"):
+        pairs = content.items()
+    else:
+        message = f"must be a dict from key to row, not a {type(content).__name__}"
+        raise InvalidField(message, field=field, remedy="pass dict(pairs), or dict(enumerate(items)) to number them")
+    rows: dict[str, bytes] = {}
+    for given_key, row in pairs:
+        key = to_builtin(given_key)
+        if isinstance(key, bool) or not isinstance(key, str | int):
+            remedy = 'use strings or integers, such as f"{x},{y}" for a pair'
+            raise InvalidField(
+                f"has the key {given_key!r} of type {type(given_key).__name__}", field=field, remedy=remedy
+            )
+        place, key = f"{field}[{key!r}]", str(key)
+        if key in rows:
+            raise InvalidField("occurs twice", field=place, remedy="use unique keys; 1 and '1' are the same key")
+        if len(key.encode()) > max_key_bytes:
+            raise InvalidField(f"has a key of more than {max_key_bytes} bytes", field=place, remedy="use shorter keys")
+        rows[key] = _encode_row(row, place)
+    return rows
+
+
+def _encode_row(row: Any, place: str) -> bytes:
+    if row is None:
+        raise InvalidField("a row cannot be None", field=place, remedy="leave it out, or use an empty dict")
+    try:
+        data = encode_value(kept(_to_plain(row, 0)))
+    except (TypeError, ValueError, MalformedEncoding) as error:
+        remedy = "convert it to data that a rule could store, such as sorted(...) of a set or str(...) of a dict's key"
+        raise InvalidField(str(error), field=place, remedy=remedy) from error
+    if len(data) > MAX_ROW_BYTES:
+        message = f"has {len(data)} bytes, but a row has at most {MAX_ROW_BYTES}"
+        raise InvalidField(message, field=place, remedy="split it into several rows")
+    return data
+
+
+def _to_plain(value: Any, depth: int) -> Any:
+    """Convert NumPy's values, and mappings such as the views of networkx. ``kept`` rejects all that remains."""
+    if type(value) in _PLAIN_TYPES or depth > DEEPEST:
+        return value
+    if isinstance(value, Mapping):
+        return {str(key) if isinstance(key, str) else key: _to_plain(item, depth + 1) for key, item in value.items()}
+    if isinstance(value, list | tuple | range):
+        return [_to_plain(item, depth + 1) for item in value]
+    return to_builtin(value)
