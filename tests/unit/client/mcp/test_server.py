@@ -193,8 +193,9 @@ async def test_look_output_does_not_grow_with_the_population():
 @pytest.mark.parametrize("rules", [1, 3])
 async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fills(rules, monkeypatch, text_snapshot):
     monkeypatch.setattr(worlds, "NEW_WORLD", replace(worlds.NEW_WORLD, rules=rules))
-    monkeypatch.setattr(worlds, "_random_seed_of", lambda *_: "")  # a seed needs protocol version 4
-    world = World()
+    monkeypatch.setattr(worlds, "_random_seed_of", lambda *_: "")  # a seed and limits need protocol version 4
+    monkeypatch.setattr(worlds, "MAX_STATE_LIMIT", 0)
+    world = World(fuel_limit=0)
     _, bob = world.agents(["ada", "bob"])
     world.step(bob.action("message.send", to="ada", body=f"m{number}") for number in range(12))
     async with playing(world) as call:
