@@ -49,6 +49,9 @@ class MemoryGateway(GatewayClient):
     on timing, so the same programs produce the same blocks.
     """
 
+    is_in_process = True
+    """Tells the MCP server not to write to this world at times that depend on the real clock."""
+
     def __init__(self, chain: MemoryChain):
         super().__init__("http://localhost")  # this address is never contacted
         self._chain = chain
