@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coro
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import uvicorn
 from mcp.server.auth.middleware.bearer_auth import AuthenticatedUser
@@ -31,18 +31,29 @@ from mcp.types import CallToolResult, ListToolsResult, TextContent, Tool, ToolAn
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
 from agentworld_client.mcp.http_guard import HttpGuard
+from agentworld_client.mcp.notes import build_note
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, Player
 from agentworld_client.mcp.quoting import quoted_in_full
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
 from agentworld_client.mcp.toolset import INSTRUCTIONS, Toolset, tools_of
-from agentworld_client.mcp.transcript import Transcript
+from agentworld_client.mcp.transcript import PAUSED, Transcript
 from agentworld_client.mcp.watch import WorldWatch
 from agentworld_client.rule_failures import RuleFailed
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.os_errors import reason_of
 from agentworld_client.visibility import visible_receipt
-from agentworld_core.errors import AgentWorldError, InvalidField, Paused
+from agentworld_core.errors import (
+    AgentWorldError,
+    Busy,
+    InvalidField,
+    MalformedEncoding,
+    Paused,
+    RateLimited,
+    StateFull,
+    TooLarge,
+    Unsupported,
+)
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.world.agent_keys import AGENT_BANNED, WRONG_KEY
@@ -53,16 +64,22 @@ log = logging.getLogger(__name__)
 
 LONGEST_CALL = 55
 """The timeout of a tool call in seconds. Many clients give up after a minute."""
-# The interval at which the hash of each transcript is written to the ledger.
+# The interval at which the hash of each transcript is written to the ledger, unless the world is in-process.
 SEAL_SECONDS = 60
 # A request that takes this many seconds may be held by a pause. Some clients give up on a call after five seconds.
 _PAUSE_CHECK_SECONDS = 1.5
 _LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 _OUTAGES = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable)
+_INVALID_CODES = (InvalidField.code, MalformedEncoding.code, TooLarge.code, Unsupported.code)
+_WORLD_FAULT_CODES = (RuleFailed.code, Busy.code, RateLimited.code, StateFull.code)
 _LOCKOUTS = {
     AGENT_BANNED: "you are banned from this world",
     WRONG_KEY: "this MCP server does not have your agent's current key, and the person who runs it must read its log",
 }
+
+
+class _SchemaMismatch(ActionNotTaken):
+    """A payload does not fit the schema of its rule. Its code is ``denied``, as if the rule had refused the action."""
 
 
 def _publish(tools: Toolset) -> list[Tool]:
@@ -115,6 +132,8 @@ class WorldServer(Server[Any]):
         self._queued = {name: set[asyncio.Task[None]]() for name in watch.players}  # actions held by a pause
         self._joining = joining
         self._rule_failure: RuleFailed | None = None
+        self._is_in_process: bool = getattr(watch.client, "is_in_process", False)
+        self._is_closed = False
         self.url: str | None = None
         """The address for clients, if ``serving`` was given a port."""
         self.following = asyncio.create_task(self._follow())
@@ -122,13 +141,48 @@ class WorldServer(Server[Any]):
         self._tasks = {self.following}
         for player in watch.players.values():
             self._start(_repeat(player.has_heard.wait, player.tidy))
-        for record in records.values():
-            self._start(_repeat(self._until_next_seal, record.seal))
+        # A seal changes the state. Periodic ones would make the root of an in-process world depend on a model's speed.
+        if not self._is_in_process:
+            for record in records.values():
+                self._start(_repeat(self._until_next_seal, record.seal))
 
     @property
     def tokens(self) -> dict[str, str]:
         """The bearer token of each agent, for clients on HTTP. It changes with the agent's key."""
         return {name: current_token(player.me, self._watch.key_scope) for name, player in self._watch.players.items()}
+
+    def note(
+        self,
+        agent: str,
+        *,
+        messages: object = None,
+        answer: object = None,
+        usage: object = None,
+        error: BaseException | str | None = None,
+        failure: Literal["invalid", "refused", "timeout", "error"] | None = None,
+        model: str | None = None,
+        **details: object,
+    ) -> None:
+        """End an agent's turn by adding a note to its transcript. Call this after the turn's tool calls.
+
+        - ``messages`` and ``answer``: the input and the output of the model, as JSON values or objects of an SDK.
+        - ``usage``: the token counts, in the format of OpenAI, Anthropic or Google.
+        - ``error``: the error that ended the turn. It counts as the failure ``timeout`` or ``error``.
+        - ``failure``: overrides the outcome of the turn, for example with ``invalid`` for an unreadable answer.
+        - ``model``: the model's name, if it differs from the one that ``serving`` was given.
+        - ``details``: any other values to keep, such as ``round=3``.
+
+        API keys are removed from the note. Raises InvalidField if the agent has no open transcript, or if a value
+        cannot be stored. The manual is docs/guides/llm-agents.md.
+        """
+        if agent not in self._watch.players:
+            remedy = f"pass one of the IDs {', '.join(self._watch.players)}"
+            raise InvalidField("is not an agent of this server", field="agent", value=agent, remedy=remedy)
+        if agent not in self._records or self._is_closed:
+            remedy = "add notes inside `async with serving(..., record=DIRECTORY)`"
+            raise InvalidField("has no open transcript", field="agent", value=agent, remedy=remedy)
+        fields = {"model": model, "messages": messages, "answer": answer, "usage": usage, "error": error}
+        self._records[agent].write(note=build_note({**details, **fields, "failure": failure}))
 
     def create_initialization_options(self, *_: Any, **__: Any) -> Any:
         """Return the initialization options, which tell older MCP clients that the tool list may change."""
@@ -164,6 +218,7 @@ class WorldServer(Server[Any]):
         deletes the messages that have been read. These writes are abandoned if the world is paused. Raises RuleFailed
         if a rule of a strict in-process world has failed during a tool call.
         """
+        self._is_closed = True
         flushing = asyncio.create_task(self._flush())
         try:
             if not await _wait_unless_paused(self._watch, flushing):
@@ -225,6 +280,7 @@ class WorldServer(Server[Any]):
         return next(iter(self._watch.players)) if ctx.request is None else str(ctx.request.user.username)
 
     async def _list_tools(self, ctx: Any, _params: Any) -> ListToolsResult:
+        await self._settle(self._caller(ctx))
         await self._rules_changed()
         name, tools = self._caller(ctx), _publish(self._tools)
         if self._listed.get(name, (None,))[0] is not self._tools:
@@ -232,6 +288,16 @@ class WorldServer(Server[Any]):
         # Clients of later MCP revisions have no session. They subscribe to notifications instead.
         self._listed[name] = self._tools, ctx.session if ctx.protocol_version < "2026-07-28" else None
         return ListToolsResult(tools=tools)
+
+    async def _settle(self, name: str) -> None:
+        """In an in-process world, do the work of the background tasks now: clear the mailbox, and read the height.
+
+        Otherwise the blocks and the transcript would depend on how long the program waits between two calls, and a
+        rerun without the model would end with another state root.
+        """
+        if self._is_in_process:
+            await _attempt(self._watch.players[name].tidy)
+            await _attempt(self._watch.refresh)
 
     def _record(self, name: str, **entry: Any) -> None:
         """Append an entry to the agent's transcript, if it has one."""
@@ -251,14 +317,18 @@ class WorldServer(Server[Any]):
         try:
             async with asyncio.timeout(LONGEST_CALL):
                 entry |= await self._run_tool(self._watch.players[name], params.name, arguments) | {"error": False}
+                await self._settle(name)
         except (AgentWorldError, TimeoutError) as error:
-            entry["answer"] = _explain(error, self._watch.offered)
+            entry |= {"answer": _explain(error, self._watch.offered), "failure": _classify(error)}
             is_error = isinstance(error, (*_OUTAGES, RuleFailed)) or not self._refusals_as_results
             if isinstance(error, RuleFailed) and self._rule_failure is None:
                 # Only the model sees the error of a tool, and it would continue. So close() raises it for the program.
                 log.warning("a rule failed in strict mode: %s", error)
                 self._rule_failure = error
-        finally:  # a call that the client cancels is recorded without an answer
+            await self._settle(name)
+        finally:
+            if entry["error"]:
+                entry.setdefault("failure", "timeout")  # the client has canceled the call, which has no answer
             if entry["answer"] and self._listed.get(name, (self._tools,))[0] is not self._tools:
                 entry["answer"] += "\nThe rules have changed. List the tools again."
             self._record(name, **entry)
@@ -293,6 +363,8 @@ class WorldServer(Server[Any]):
 
     async def _act(self, player: Player, kind: str, payload: dict[str, Any]) -> dict[str, Any]:
         await self._joined()
+        if reason := await player.me.client.refusal(kind, payload):
+            raise _SchemaMismatch("denied", reason)
         receipt = await player.me.act(kind, **payload)
         action = {"id": receipt.action_id, "height": receipt.height, "kind": kind, "payload": payload}
         return {"answer": await player.outcome(receipt), "action": action}
@@ -302,7 +374,7 @@ class WorldServer(Server[Any]):
         try:
             outcome = await acting | {"error": False}
         except AgentWorldError as error:
-            outcome = {"answer": _explain(error, self._watch.offered), "error": True}
+            outcome = {"answer": _explain(error, self._watch.offered), "error": True, "failure": _classify(error)}
         self._record(player.me.id, queued=tool, **outcome)
         await player.notify(f"Result of your queued {tool}: {outcome['answer']}")
 
@@ -395,6 +467,19 @@ def _explain(error: Exception, offered: Collection[str]) -> str:
     return f"Not done: {quoted_in_full(str(error))}"
 
 
+def _classify(error: Exception) -> str:
+    """Return the ``failure`` with which the transcript records a call that was not done."""
+    if isinstance(error, Paused):
+        return PAUSED
+    if isinstance(error, OutcomeUnknown | TimeoutError):
+        return "timeout"
+    if not isinstance(error, AgentWorldError) or error.reason in _LOCKOUTS:
+        return "error"
+    if isinstance(error, _SchemaMismatch) or error.code in _INVALID_CODES:
+        return "invalid"
+    return "refused" if isinstance(error, ActionNotTaken) and error.code not in _WORLD_FAULT_CODES else "error"
+
+
 async def _wait_unless_paused(watch: WorldWatch, task: asyncio.Task[Any], *, once: bool = False) -> bool:
     """Wait for a task, and return True once it has finished. If it has failed, raise its error.
 
@@ -437,10 +522,15 @@ async def _repeat(wait: Callable[[], Awaitable[Any]], work: Callable[[], Awaitab
     """Await ``wait`` and then ``work`` in an endless loop. Expected errors of ``work`` are logged."""
     while True:
         await wait()
-        try:
-            await work()
-        except (AgentWorldError, OSError) as error:
-            log.warning("background task %s failed and will be retried: %s", work.__name__, error)
+        await _attempt(work)
+
+
+async def _attempt(work: Callable[[], Awaitable[object]]) -> None:
+    """Await work that is repeated later anyway, and log its expected errors."""
+    try:
+        await work()
+    except (AgentWorldError, OSError) as error:
+        log.warning("background task %s failed and will be retried: %s", work.__name__, error)
 
 
 async def _input_lines() -> AsyncIterator[str]:
@@ -479,6 +569,8 @@ async def serving(
     """Yield an MCP server for connected agents of one world, which may be in-process. New agents are registered.
 
     ``record`` is a directory that gets a transcript ``AGENT.jsonl`` for each agent, labeled with the name ``model``.
+    The server's ``note`` adds a model's messages and token usage to it.
+
     ``limit`` is a rate limit for each agent's tool calls. With a port as ``http`` (0 for a free one), clients connect
     to the server's ``url`` with one of its ``tokens``. With ``refusals_as_results``, only an outage is a tool error,
     and a refusal is a normal result.

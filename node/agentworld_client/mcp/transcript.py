@@ -14,7 +14,8 @@ import asyncio
 import fcntl
 import json
 import os
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
 from agentworld_client.util.files import sync_file
 from agentworld_client.util.os_errors import reason_of
+from agentworld_client.util.own_files import list_own
 from agentworld_client.visibility import SEAL_TABLE
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -40,6 +42,9 @@ from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE, SEAL_PRE
 
 StateReader = Callable[[str], Awaitable[Value]]
 """A function that returns the value of a state key, or None if the key does not exist."""
+
+PAUSED = "paused"
+"""The ``failure`` of a call that met a pause. If its action was queued, a later line has the outcome."""
 
 
 def is_seal_id(object_id: object) -> bool:
@@ -70,6 +75,7 @@ class Transcript:
         self._sealed_lines = 0
         self._seal_id = ""
         self._seal_lock = asyncio.Lock()  # two concurrent seals would both try to create the object
+        self._write_lock = threading.Lock()  # a program may add notes from the thread that calls its model
 
     async def begin(self, **facts: Any) -> None:
         """Start a run: write a header line with ``facts``, and then record the file's hash in the ledger.
@@ -123,9 +129,10 @@ class Transcript:
     def write(self, **entry: Any) -> None:
         """Append one entry as a line of JSON."""
         line = json.dumps(entry).encode() + b"\n"
-        self._file.write(line)
-        self._file.flush()
-        self._hash_line(line)
+        with self._write_lock:
+            self._file.write(line)
+            self._file.flush()
+            self._hash_line(line)
 
     def _hash_line(self, line: bytes) -> None:
         self._hash.update(line)
@@ -140,9 +147,10 @@ class Transcript:
             await self._seal()
 
     async def _seal(self) -> None:
-        lines = self._lines
+        with self._write_lock:
+            lines, digest = self._lines, self._hash.hexdigest()
         if lines > self._sealed_lines:
-            data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
+            data: Value = {"lines": lines, "hash": digest}
             await asyncio.to_thread(sync_file, self._file.fileno())
             try:
                 await self._agent.act(
@@ -156,6 +164,20 @@ class Transcript:
     def close(self) -> None:
         """Close the file, which releases its lock. Call ``seal`` first to record its final hash in the ledger."""
         self._file.close()
+
+
+def find_transcripts(path: Path) -> list[Path]:
+    """Return the transcripts in a directory, or the path itself if it has none or is a file."""
+    return list_own(path, r"[^.].*\.jsonl") or [path]
+
+
+def read_entries(path: Path) -> Iterator[dict[str, Any]]:
+    """Yield the lines of a transcript without verifying them. Raises HashMismatch if the file is not a transcript."""
+    _read_header(path)
+    with path.open("rb") as file:
+        for number, line in enumerate(file, 1):
+            if line.endswith(b"\n") or number == 1:  # a killed or running process can leave a partial last line
+                yield _parse_line(line, path, number)
 
 
 async def state_reader(source: WorldSource) -> StateReader:

@@ -8,9 +8,8 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.mcp.transcript import check, state_reader
+from agentworld_client.mcp.transcript import check, find_transcripts, state_reader
 from agentworld_client.util.os_errors import reason_of
-from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_node.cli.app import NOT_VERIFIED, Answer, app, command
 from agentworld_node.cli.formats import Output
@@ -42,7 +41,7 @@ async def transcripts(
         agentworld transcripts ./transcripts/ada.jsonl --source world.tar
     """
     results: list[dict[str, Any]] = []
-    files = [file for path in files for file in list_own(path, r"[^.].*\.jsonl") or [path]]
+    files = [file for path in files for file in find_transcripts(path)]
     async with open_source(source) if source else GatewayClient(gateway) as ledger:
         read_state = await state_reader(ledger)
         try:

@@ -1,0 +1,134 @@
+"""Build the notes that a program adds to a transcript: a model's messages, its answer and its token usage.
+
+A sealed line cannot be corrected, and transcripts are made to be shared. Every note is therefore searched for
+credentials before it is written. They arrive by accident: in the settings of a request, or in an error that quotes one.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import enum
+import math
+import os
+import re
+from collections.abc import Mapping
+from pathlib import PurePath
+from typing import Any
+
+from agentworld_client.util.redaction import redact_urls
+from agentworld_core.errors import InvalidField
+
+FAILURES = ("invalid", "refused", "timeout", "error")
+
+_REDACTED = "[redacted]"
+_SECRET_NAME = re.compile(
+    r"(api[-_]?key|ai_key|access[-_]key|authorization|(access|auth|api|bearer|hf|agentworld|mcp)[-_]token)$",
+    re.IGNORECASE,
+)
+# Local servers take a placeholder such as "none" as the key. Removing that word from every text would damage the note.
+_MIN_SECRET_LENGTH = 8
+_SECRET_TEXT = re.compile(
+    r"\b(sk-|hf_|gsk_|xai-|AIza)[\w-]{20,}|(?<=\bBearer )[\w.~+/=-]{16,}|(?<=[?&]key=)[\w-]{16,}", re.ASCII
+)
+_MAX_DEPTH = 64
+
+# The names that providers have for the counts of input and output tokens. The first name of each is required. Anthropic
+# counts cached input separately, and Google the model's thoughts.
+_USAGE_NAMES = (
+    (("prompt_tokens",), ("completion_tokens",)),
+    (("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"), ("output_tokens",)),
+    (("prompt_token_count", "tool_use_prompt_token_count"), ("candidates_token_count", "thoughts_token_count")),
+)
+
+
+def build_note(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the JSON form of a note without credentials, and without the fields that are None.
+
+    Raises InvalidField if a field has no JSON form, or if the usage or the failure could not be counted later.
+    """
+    secrets = [text for name, text in os.environ.items() if _SECRET_NAME.search(name)]
+    secrets = sorted({text.strip() for text in secrets if len(text.strip()) >= _MIN_SECRET_LENGTH}, key=len)[::-1]
+    given = {name: value for name, value in fields.items() if value is not None}
+    note: dict[str, Any] = _to_json(given, secrets, path=())
+    if note.get("failure", FAILURES[0]) not in FAILURES:
+        remedy = "pass the text of an error as error=..."
+        raise InvalidField(f"must be one of {', '.join(FAILURES)}", field="failure", remedy=remedy)
+    if not isinstance(note.get("model", ""), str):
+        raise InvalidField("must be a string", field="model", remedy="pass the name of the model")
+    if "usage" in note:
+        count_tokens(note["usage"])
+    if "error" in note:
+        note.setdefault("failure", "timeout" if _is_timeout(given["error"]) else "error")
+    return note
+
+
+def count_tokens(usage: Any) -> tuple[int, int]:
+    """Return the numbers of input and output tokens in a provider's usage. Raises InvalidField for another format."""
+    for inputs, outputs in _USAGE_NAMES:
+        if isinstance(usage, dict) and inputs[0] in usage and outputs[0] in usage:
+            return _add_counts(usage, inputs), _add_counts(usage, outputs)
+    remedy = 'pass the usage of the response, or {"input_tokens": 120, "output_tokens": 15}'
+    raise InvalidField("has no token counts", field="usage", remedy=remedy)
+
+
+def _add_counts(usage: Mapping[str, Any], names: tuple[str, ...]) -> int:
+    counts = {name: usage[name] for name in names if usage.get(name) is not None}
+    for name, count in counts.items():
+        if type(count) is not int or count < 0:
+            raise InvalidField("must be an integer of at least 0", field=f"usage.{name}", value=count)
+    return sum(counts.values())
+
+
+def _is_timeout(error: object) -> bool:
+    """Return whether an error is a timeout. Those of httpx, requests and the providers' SDKs are no TimeoutError."""
+    return any("Timeout" in base.__name__ for base in type(error).__mro__)
+
+
+def _to_json(value: Any, secrets: list[str], *, path: tuple[str, ...]) -> Any:
+    """Convert a value to JSON types, and remove credentials from it. ``path`` is its place in the note."""
+    if len(path) > _MAX_DEPTH:
+        raise InvalidField("is nested too deeply, or contains itself", field=path[0])
+    value = _unwrap(value)
+    if isinstance(value, str):
+        return _redact(value, secrets)
+    if isinstance(value, Mapping):
+        converted = {}
+        for key, item in value.items():
+            name = _redact(str(key), secrets)
+            is_secret = item is not None and _SECRET_NAME.search(name)
+            converted[name] = _REDACTED if is_secret else _to_json(item, secrets, path=(*path, name))
+        return converted
+    if isinstance(value, list | tuple):
+        return [_to_json(item, secrets, path=(*path, str(index))) for index, item in enumerate(value)]
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(value)  # JSON has no infinity, which is a valid log probability
+    if value is None or isinstance(value, int | float):
+        return value
+    remedy = "convert it to dicts, lists, strings and numbers"
+    raise InvalidField(f"has the type {type(value).__name__}, which is not JSON", field=".".join(path), remedy=remedy)
+
+
+def _unwrap(value: Any) -> Any:
+    """Return the plain form of an object of the kinds that the SDKs of providers and frameworks return."""
+    if isinstance(value, BaseException):
+        return f"{type(value).__name__}: {value}".removesuffix(": ")  # its repr may list the headers of a request
+    if isinstance(value, enum.Enum):
+        return value.value
+    if isinstance(value, datetime.date | PurePath):
+        return str(value)
+    if isinstance(value, bytes):
+        return value.hex()
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    for method in ("model_dump", "tolist"):  # Pydantic and NumPy
+        if hasattr(value, method):
+            return getattr(value, method)()
+    return value
+
+
+def _redact(text: str, secrets: list[str]) -> str:
+    for secret in secrets:
+        text = text.replace(secret, _REDACTED)
+    text = _SECRET_TEXT.sub(_REDACTED, text)
+    return redact_urls(text) if "://" in text else text

@@ -1,0 +1,132 @@
+"""Count the tokens, the cost and the failed turns of language models from their transcripts.
+
+A turn ends with a note, which the program adds with ``WorldServer.note``. It includes the agent's tool calls since the
+previous note.
+"""
+
+from __future__ import annotations
+
+import math
+import numbers
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from agentworld_client.mcp.notes import FAILURES, count_tokens
+from agentworld_client.mcp.transcript import PAUSED, find_transcripts, read_entries
+from agentworld_client.util.os_errors import reason_of
+from agentworld_core.errors import InvalidField
+
+__all__ = ["usage_table"]
+
+_COUNTS = (
+    *("turns", "acted", "abstained", *FAILURES),
+    *("input_tokens", "output_tokens", "turns_without_usage", "calls_without_note"),
+)
+_TOKENS_PER_PRICE = 1_000_000
+
+
+class _Turn:
+    """The outcomes of the tool calls of one turn, and the facts from its note."""
+
+    def __init__(self, model: str):
+        self.model = model
+        self.calls: list[str | None] = []
+        self.has_note = False
+        self.tokens: tuple[int, int] | None = None
+        self._failure: str | None = None
+
+    def end(self, note: Mapping[str, Any]) -> None:
+        """Take the model, the failure and the token counts from the turn's note."""
+        self.has_note, self.model, self._failure = True, note.get("model", self.model), note.get("failure")
+        if "usage" in note:
+            self.tokens = count_tokens(note["usage"])
+
+    @property
+    def outcome(self) -> str:
+        """The failure in the note, or else ``acted``, or else the failure of the last failed call, or ``abstained``."""
+        if self._failure is not None:
+            return self._failure
+        if "acted" in self.calls:
+            return "acted"
+        return next(filter(None, reversed(self.calls)), "abstained")
+
+
+def usage_table(
+    transcripts: Path | str, *, prices: Mapping[str, tuple[float, float]] | None = None
+) -> list[dict[str, Any]]:
+    """Return one dict for each agent and model in a transcript or a directory of them, ready for ``pandas.DataFrame``.
+
+    The columns are ``agent``, ``model``, ``turns``, the number of turns with each outcome (``acted``, ``abstained``,
+    ``invalid``, ``refused``, ``timeout`` and ``error``), ``input_tokens``, ``output_tokens``, ``turns_without_usage``
+    and ``calls_without_note``. ``prices`` adds ``cost``. It has each model's prices for a million input tokens and a
+    million output tokens, as in ``{"small": (0.15, 0.60)}``.
+
+    This function does not verify the files; ``agentworld transcripts`` does. Raises InvalidField if a file cannot be
+    read or a price is missing, and HashMismatch if a file is not a transcript.
+    """
+    try:
+        rows = [row for path in find_transcripts(Path(transcripts)) for row in _count_transcript(path)]
+    except OSError as error:
+        remedy = "pass an AGENT.jsonl file, or the directory that `record` names"
+        raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
+    return rows if prices is None else [row | {"cost": _cost_of(row, prices)} for row in rows]
+
+
+def _count_transcript(path: Path) -> list[dict[str, Any]]:
+    """Return a row for each model in a transcript."""
+    agent, turns = _read_turns(path)
+    rows: dict[str, dict[str, Any]] = {}
+    for turn in [turn for turn in turns if turn.has_note or turn.calls] or turns[-1:]:
+        row = rows.setdefault(turn.model, {"agent": agent, "model": turn.model, **dict.fromkeys(_COUNTS, 0)})
+        if not turn.has_note:
+            row["calls_without_note"] += len(turn.calls)
+            continue
+        row["turns"] += 1
+        row[turn.outcome] += 1
+        if turn.tokens is None:
+            row["turns_without_usage"] += 1
+        else:
+            row["input_tokens"] += turn.tokens[0]
+            row["output_tokens"] += turn.tokens[1]
+    return [*rows.values()]
+
+
+def _read_turns(path: Path) -> tuple[str, list[_Turn]]:
+    """Return the agent and the turns of a transcript. Each run of a server ends with a turn that has no note."""
+    agent = model = ""
+    turns: list[_Turn] = []
+    queued: tuple[_Turn, int] | None = None
+    for entry in read_entries(path):
+        if "object" in entry:  # a server has started
+            agent, model, queued = entry["agent"], entry.get("model", ""), None
+            turns.append(_Turn(model))
+        elif "note" in entry:
+            turns[-1].end(entry["note"])
+            turns.append(_Turn(model))
+        elif "tool" in entry:
+            if queued is None and entry.get("failure") == PAUSED:
+                queued = turns[-1], len(turns[-1].calls)
+            turns[-1].calls.append(_outcome_of_call(entry))
+        elif "queued" in entry and queued is not None:  # the outcome belongs to the turn that made the call
+            turn, index = queued
+            turn.calls[index], queued = _outcome_of_call(entry), None
+    return agent, turns
+
+
+def _outcome_of_call(entry: Mapping[str, Any]) -> str | None:
+    """Return ``acted`` or the failure of a tool call, or None if it has only read the world."""
+    if "action" in entry:
+        return "acted"
+    return "error" if entry.get("failure") == PAUSED else entry.get("failure")
+
+
+def _cost_of(row: Mapping[str, Any], prices: object) -> float:
+    if not row["input_tokens"] and not row["output_tokens"]:
+        return 0.0
+    remedy = f"pass the prices of a million input and output tokens, as in {{{row['model']!r}: (0.15, 0.60)}}"
+    pair: Any = prices.get(row["model"]) if isinstance(prices, Mapping) else None
+    is_pair = isinstance(pair, tuple | list) and len(pair) == 2
+    if not is_pair or not all(isinstance(price, numbers.Real) and 0 <= float(price) < math.inf for price in pair):
+        raise InvalidField(f"has no pair of prices for the model {row['model']!r}", field="prices", remedy=remedy)
+    return float(row["input_tokens"] * pair[0] + row["output_tokens"] * pair[1]) / _TOKENS_PER_PRICE
