@@ -235,17 +235,22 @@ def test_api_keys_are_removed_and_other_text_stays(monkeypatch):
 async def test_the_state_root_does_not_depend_on_how_long_a_model_thinks(tmp_path, monkeypatch):
     monkeypatch.setattr(mcp_server, "SEAL_SECONDS", 0.001)
     roots = set()
+
+    async def think(seconds):
+        if seconds:  # a rerun does not even yield to the event loop
+            await asyncio.sleep(seconds)
+
     for seconds in (0, 0.02):
         world = World()
         async with playing(world, record=tmp_path / str(seconds)) as (server, client):
-            world.agent("bob").act("message.send", to="ada", body="hello")
-            for call in [("look", {}), ("object_delete", {"object_id": "missing"}), ("agent_move", {"to": [1, 1]})]:
+            for call in [("look", {}), ("fly", {}), ("object_delete", {"object_id": "missing"}), ("look", {})]:
+                world.agent("bob").act("message.send", to="ada", body="hello")
+                await think(seconds)
                 await client.call_tool(*call)
-                world.step(ms=1)
-                if seconds:
-                    await asyncio.sleep(seconds)
-                await client.list_tools()
+                await think(seconds)
                 server.note("ada", usage=USAGE)
+                world.step(ms=1)
+        assert len(world.events("mailbox.cleared")) == 2
         roots.add(world.state_root)
     assert len(roots) == 1
 
