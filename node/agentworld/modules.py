@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import atexit
 import functools
+import os
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
+from agentworld.file_tracking import Origin, RuleFile, load_tracked
 from agentworld.native import read_local_imports
 from agentworld.values import alone
 from agentworld_client._moved import keep_old_names
 from agentworld_client.compiled_modules import is_script, read_compiled
 from agentworld_client.util.extras import how_to_install
 from agentworld_client.util.input_files import read_file
+from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
@@ -28,6 +32,7 @@ class ScriptSource(NamedTuple):
     path: Path
     source: bytes
     imports: Mapping[str, bytes]
+    origin: Origin | None = None
 
 
 LoadedModule = ScriptSource | GenesisModule
@@ -36,7 +41,20 @@ LoadedModule = ScriptSource | GenesisModule
 def load_modules(modules: Path | str | Iterable[Path | str | LoadedModule]) -> list[LoadedModule]:
     """Read scripts with their imports, and .wasm files, into memory. Later edits of the files then have no effect."""
     items = [modules] if isinstance(modules, str | Path) else modules
-    return [item if isinstance(item, LoadedModule) else _load_file(Path(item).resolve()) for item in items]
+    return [item if isinstance(item, LoadedModule) else load_tracked(os.fspath(item), read_rule_file) for item in items]
+
+
+def read_rule_file(path: str) -> RuleFile:
+    """Load a script or a .wasm file from the disk, with the hash of its code. An error is returned, not raised."""
+    names = (Path(path).name,)
+    try:
+        module = _load_file(Path(path).resolve())
+    except InvalidField as error:
+        return RuleFile(Origin(path, "invalid" if os.path.exists(path) else None), error, names)
+    if not isinstance(module, ScriptSource):
+        return RuleFile(Origin(path, content_id(encode(module))), module, names)
+    origin = Origin(path, content_id(repr((module.path.name, module.source, sorted(module.imports.items()))).encode()))
+    return RuleFile(origin, module._replace(origin=origin), (*names, *(f"{name}.py" for name in module.imports)))
 
 
 def _load_file(path: Path) -> LoadedModule:

@@ -113,7 +113,7 @@ class ResidentScript(WorldScript):
         self.module_id = module_id
         self.is_resident = False
         self._namespaces: dict[str, dict[str, Any]] = {}
-        super().__init__(*code)
+        super().__init__(code.path, code.source, code.imports)
         self.is_resident = not self._imports_in_functions()
         self.script.module_id = module_id
         for namespace in self._namespaces.values():
