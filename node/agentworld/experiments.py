@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import copy
-import functools
 import itertools
+import logging
 import multiprocessing
-import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from concurrent.futures import Executor, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 from agentworld.collecting import DataCollector
-from agentworld.failures import collect_warnings, warn
+from agentworld.failures import warn
 from agentworld.progress import progress_bar
-from agentworld_client.util.columns import RowParts, merge_columns
+from agentworld.sweeps.keys import compute_keys
+from agentworld.sweeps.results import ResultDirectory
+from agentworld.sweeps.runs import Result, Runner
+from agentworld_client.util.columns import merge_columns
+from agentworld_client.util.text import listing
 
 __all__ = ["DataCollector", "Model", "batch_run", "progress_bar"]
 
+log = logging.getLogger(__name__)
+
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
-_Result = tuple[list[dict[str, Any]], list[Warning]]
 _BROKEN_POOL_MESSAGE = """a worker process exited before it finished its run. Each worker imports the model, so:
 - in a notebook, move the model to a file, such as model.py, and import it from there;
 - in a script, call batch_run inside the block: if __name__ == "__main__":
@@ -36,6 +42,7 @@ def batch_run(
     number_processes: int = 1,
     executor: Executor | None = None,
     progress: bool = False,
+    results: Path | str | None = None,
 ) -> list[dict[str, Any]]:
     """Run a model for every combination of parameters, and return the results as rows for ``pandas.DataFrame``.
 
@@ -52,14 +59,18 @@ def batch_run(
     - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
       in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
-      are the same.
+      are the same. Its workers get the rule files from this process.
     - ``progress``: show a progress bar with the number of finished runs. See ``progress_bar``.
+    - ``results``: a directory that keeps each finished run. A run is skipped if the directory has its result for the
+      same seed, parameters and code; docs/guides/experiments.md lists the code that is covered. Delete the directory
+      to repeat all runs. ValueError is raised if the model or a parameter has state that cannot be compared.
 
     Each row includes its run's seed and parameters. If a result has the same name as one of these but a different
     value, the hidden column is added with the prefix ``run_``.
 
     Warnings of worlds, such as RuleFailedWarning, are issued in the calling process, each with the first run that had
-    it. The error of the first failed run is raised with a note that identifies the run.
+    it. A failed run does not stop the others. At the end, the error of the first failed run is raised with a note that
+    identifies the run. Its attribute ``finished_rows`` has the rows of all runs that succeeded.
     """
     if executor is not None and number_processes != 1:
         raise ValueError("number_processes cannot be combined with an executor, which has its own number of workers")
@@ -74,16 +85,18 @@ def batch_run(
         for chosen in itertools.product(*choices)
         for seed in range(iterations)
     ]
-    if executor is not None:
-        return _run_on_executor(executor, model, runs, progress=progress)
-    if number_processes == 1:
-        return _combine(runs, (_run(model, run) for run in runs), progress=progress)
-    # Spawn fresh interpreters, because forking is unsafe if this process has threads.
-    with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
-        try:
-            return _run_on_executor(pool, model, runs, progress=progress)
-        except BrokenProcessPool as error:
-            raise BrokenProcessPool(_BROKEN_POOL_MESSAGE) from error
+    keys = None if results is None else compute_keys(model, runs)
+    directory = None if results is None or keys is None else ResultDirectory(Path(results), keys)
+    with ExitStack() as stack:
+        if number_processes != 1:
+            # Spawn fresh interpreters, because forking is unsafe if this process has threads.
+            executor = stack.enter_context(ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")))
+        runner = Runner(model, executor, {} if keys is None else keys.versions)
+        stack.callback(runner.cancel)
+        outcomes = _list_outcomes(runs, runner, directory)
+        if progress:
+            outcomes = progress_bar(outcomes, "runs", total=len(runs))
+        return _gather(runs, outcomes, has_own_pool=number_processes != 1)
 
 
 def _list_choices(name: str, value: Any) -> list[Any]:
@@ -107,52 +120,83 @@ def _list_choices(name: str, value: Any) -> list[Any]:
     return choices
 
 
-def _run_on_executor(
-    executor: Executor, model: Model, runs: list[dict[str, Any]], *, progress: bool
+def _list_outcomes(
+    runs: list[dict[str, Any]], runner: Runner, directory: ResultDirectory | None
+) -> Iterable[tuple[int, Result | Exception]]:
+    """Yield the number and the outcome of each run as it ends. A result is in the directory before it is yielded."""
+
+    def collect(*, wait: bool) -> Iterator[tuple[int, Result | Exception]]:
+        for number, outcome in runner.collect(wait=wait):
+            try:
+                saved = directory.save(number, outcome) if directory and isinstance(outcome, Result) else outcome
+            except TypeError as error:
+                error.add_note(f"in the run with {runs[number]}")
+                saved = error
+            yield number, saved
+
+    for number, run in enumerate(runs):
+        if directory and (kept := directory.load(number)):
+            yield number, kept
+        else:
+            runner.start(number, run)
+        yield from collect(wait=False)
+    yield from collect(wait=True)
+
+
+def _gather(
+    runs: list[dict[str, Any]], outcomes: Iterable[tuple[int, Result | Exception]], *, has_own_pool: bool
 ) -> list[dict[str, Any]]:
-    """Submit all runs to an executor and return their rows. Pending runs are canceled if one fails."""
-    # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
-    futures = [executor.submit(functools.partial(_run_task, uuid.uuid4().hex, model, run)) for run in runs]
+    """Return the rows of all runs. Any error, including KeyboardInterrupt, gets the rows so far as an attribute."""
+    finished: dict[int, Result] = {}
+    errors: dict[int, Exception] = {}
     try:
-        return _combine(runs, (future.result() for future in futures), progress=progress)
-    finally:
-        for future in futures:
-            future.cancel()
-
-
-def _run_task(_token: str, model: Model, run: dict[str, Any]) -> _Result:
-    """Run the model on an executor.
-
-    The token makes each task unique. Dask reuses the result of an earlier task with equal arguments, although the rule
-    files may have changed since.
-    """
-    return _run(model, run)
-
-
-def _run(model: Model, run: dict[str, Any]) -> _Result:
-    """Run the model once, and return its rows and warnings. A warning printed in a worker could go unnoticed."""
-    with collect_warnings() as warnings:
+        for number, outcome in outcomes:
+            if isinstance(outcome, Result):
+                finished[number] = outcome
+                continue
+            if not errors and len(finished) + 1 < len(runs) and not isinstance(outcome, BrokenProcessPool):
+                log.warning("the run with %s failed with %r; the other runs continue", runs[number], outcome)
+            if errors and number > next(iter(errors)):  # it will not be raised, and its frames hold whole worlds
+                outcome.__traceback__ = None
+            errors[number] = outcome
         try:
-            result = model(**copy.deepcopy(run))
-            return [{**row} for row in ([result] if isinstance(result, Mapping) else result)], warnings
-        except Exception as error:
-            error.add_note(f"in the run with {run}")
-            if warnings:  # a failed rule is the likely cause, for example of a missing key in the state
-                error.add_note(f"earlier in this run, {warnings[0]}")
-            raise
+            _repeat_warnings(runs, finished)
+        finally:  # a filter may turn a warning into an error, which must not hide that of the model
+            if errors:
+                _raise_first(runs, errors, has_own_pool=has_own_pool)
+    except BaseException as error:
+        vars(error)["finished_rows"] = _build_rows(runs, finished)
+        raise
+    return _build_rows(runs, finished)
 
 
-def _combine(runs: list[dict[str, Any]], results: Iterable[_Result], *, progress: bool) -> list[dict[str, Any]]:
-    """Return the rows of all runs, and issue each distinct warning once, with the first run that had it."""
-    if progress:
-        results = progress_bar(results, "runs", total=len(runs))
-    parts: list[RowParts] = []
+def _raise_first(runs: list[dict[str, Any]], errors: Mapping[int, Exception], *, has_own_pool: bool) -> None:
+    """Raise the error of the first failed run, with a note about the other runs."""
+    first, *others = sorted(errors)
+    error = errors[first]
+    if has_own_pool and isinstance(error, BrokenProcessPool):
+        error = BrokenProcessPool(_BROKEN_POOL_MESSAGE)
+        error.__cause__ = errors[first]
+    if others and not isinstance(error, BrokenProcessPool):
+        error.add_note(f"also failed: {listing([f'{runs[number]} with {errors[number]!r}' for number in others])}")
+    if succeeded := len(runs) - len(errors):
+        error.add_note(
+            f"{succeeded} of {len(runs)} runs succeeded; this error's attribute finished_rows has their rows"
+        )
+    raise error
+
+
+def _repeat_warnings(runs: list[dict[str, Any]], finished: Mapping[int, Result]) -> None:
+    """Issue each distinct warning once, with the first run that had it."""
     seen: set[str] = set()
-    for run, (rows, warnings) in zip(runs, results, strict=True):
-        parts += [(run, row) for row in rows]
-        for warning in warnings:
+    for number in sorted(finished):
+        for warning in finished[number].warnings:
             if str(warning) not in seen:
                 seen.add(str(warning))
-                warning.args = (f"first in the run with {run}: {warning}",)
+                warning.args = (f"first in the run with {runs[number]}: {warning}",)
                 warn(warning, {})
+
+
+def _build_rows(runs: list[dict[str, Any]], finished: Mapping[int, Result]) -> list[dict[str, Any]]:
+    parts = [(runs[number], row) for number in sorted(finished) for row in finished[number].rows]
     return merge_columns(parts, prefix="run_")

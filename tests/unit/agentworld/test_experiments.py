@@ -63,8 +63,7 @@ def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(kind):
         with pytest.raises(ActionNotTaken, match="price must be") as error:
             batch_run(trade, {"native": False, "price": [5, 0, -1]}, executor=executor)
         assert error.value.code == "denied"
-        (note,) = error.value.__notes__
-        assert note.endswith("{'seed': 0, 'native': False, 'price': 0}")
+        assert error.value.__notes__[0].endswith("{'seed': 0, 'native': False, 'price': 0}")
         assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
         with pytest.raises(ValueError, match="number_processes"):
             batch_run(trade, choices, number_processes=2, executor=executor)

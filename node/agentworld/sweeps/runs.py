@@ -1,0 +1,165 @@
+"""Execute the runs of a sweep, in this process or on an executor, and report each one as it finishes.
+
+Only a run can tell which rule files it needs, and an executor offers no way to ask the caller for one. A run therefore
+reports the files that it tried to load. If one was missing on the worker or differed from the caller's, the caller
+discards that attempt and submits the run again. From then on, it sends the file with every run.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import os
+import pickle
+import queue
+import uuid
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+from agentworld.failures import collect_warnings
+from agentworld.file_tracking import FileUse, Origin, RuleFile, location_of, track_files
+from agentworld.modules import read_rule_file
+from agentworld.sweeps.sources import CodeVersions, check_versions
+
+_FILE_USE = "_agentworld_file_use"
+"""The attribute in which an error carries the FileUse of its run to the caller."""
+_first_working_directory = functools.cache(os.getcwd)
+
+
+class Result(NamedTuple):
+    """The output of a finished run. Warnings are returned, because one printed in a worker could go unnoticed."""
+
+    rows: list[dict[str, Any]]
+    warnings: list[Warning]
+    files: FileUse
+
+
+class Runner:
+    """Starts runs, each with a number, and yields the result or the error of each once.
+
+    Without an executor, ``start`` performs the run. Workers refuse a run unless they have the code in ``versions``.
+    """
+
+    def __init__(self, model: Callable[..., Any], executor: Executor | None, versions: CodeVersions):
+        self._model, self._executor, self._versions = model, executor, versions
+        self._directory = os.getcwd()
+        self._is_local = executor is None or isinstance(executor, ProcessPoolExecutor | ThreadPoolExecutor)
+        self._own_file = functools.cache(read_rule_file)
+        self._files_to_send: dict[str, RuleFile] = {}
+        self._pending: dict[int, tuple[Future[Result], dict[str, Any], set[str]]] = {}
+        self._done = queue.SimpleQueue[int]()
+
+    def start(self, number: int, run: dict[str, Any]) -> None:
+        future = Future[Result]()
+        try:
+            if self._executor is None:
+                future.set_result(_perform(self._model, run, {}, self._directory))
+            else:
+                task = _Task(
+                    token=uuid.uuid4().hex,
+                    model=self._model,
+                    run=run,
+                    files=dict(self._files_to_send),
+                    directory=self._directory if self._is_local else None,
+                    versions=self._versions,
+                    is_in_process_pool=isinstance(self._executor, ProcessPoolExecutor),
+                )
+                # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
+                future = self._executor.submit(functools.partial(_perform_task, task))
+        except Exception as error:  # noqa: BLE001 - collect yields it
+            future.set_exception(error)
+        self._pending[number] = future, run, set(self._files_to_send)
+        future.add_done_callback(lambda _: self._done.put(number))
+
+    def collect(self, *, wait: bool) -> Iterator[tuple[int, Result | Exception]]:
+        """Yield the runs that have ended. With ``wait``, continue until all have."""
+        while self._pending and (wait or not self._done.empty()):
+            number = self._done.get()
+            if (outcome := self._take_outcome(number)) is not None:
+                yield number, outcome
+
+    def cancel(self) -> None:
+        """Cancel the runs that have not ended."""
+        for future, _, _ in self._pending.values():
+            future.cancel()
+
+    def _take_outcome(self, number: int) -> Result | Exception | None:
+        """Return the outcome of a run, or None if the run had to be started again with the caller's rule files."""
+        # Keep no reference to the future. While one exists, Dask repeats the finished run if its worker dies.
+        future, run, sent = self._pending.pop(number)
+        outcome: Result | Exception
+        try:
+            outcome = future.result()
+        except Exception as error:  # noqa: BLE001 - collect yields it
+            outcome = error
+            # An executor's own error, such as Dask's KilledWorker, has no note yet. A broken pool affects all runs.
+            if not hasattr(error, "__notes__") and not isinstance(error, BrokenExecutor):
+                error.add_note(f"in the run with {run}")
+        files = outcome.files if isinstance(outcome, Result) else vars(outcome).pop(_FILE_USE, FileUse({}, set()))
+        needed = {origin.path for origin, place in files.loaded.items() if self._is_outdated(origin, place)} - sent
+        if not needed:
+            return outcome
+        self._files_to_send |= {path: self._own_file(path) for path in needed}
+        self.start(number, run)
+        return None
+
+    def _is_outdated(self, origin: Origin, location: tuple[str, str]) -> bool:
+        """Return whether a worker lacked a rule file that this process has, or had a different copy of it."""
+        if self._is_local or (origin.digest is not None and location == location_of(origin.path)):
+            return False
+        return self._own_file(origin.path).origin.digest not in (None, origin.digest)
+
+
+class _Task(NamedTuple):
+    """A run for an executor.
+
+    The token makes each task unique. Dask reuses the result of an earlier task with equal arguments, although the rule
+    files may have changed since. ``directory`` is the caller's working directory, if the worker shares it.
+    """
+
+    token: str
+    model: Callable[..., Any]
+    run: dict[str, Any]
+    files: Mapping[str, RuleFile]
+    directory: str | None
+    versions: CodeVersions
+    is_in_process_pool: bool
+
+
+def _perform_task(task: _Task) -> Result:
+    try:
+        check_versions(task.versions)
+        result = _perform(task.model, task.run, task.files, task.directory or _first_working_directory())
+        check_versions(task.versions)  # the model may have imported more modules
+    except Exception as error:
+        # An error that the caller cannot unpickle breaks a process pool, and with it all other runs.
+        if task.is_in_process_pool and not _survives_pickling(error):
+            substitute = RuntimeError(f"{type(error).__name__}: {error}")
+            vars(substitute).update(
+                {name: vars(error)[name] for name in ("__notes__", _FILE_USE) if name in vars(error)}
+            )
+            raise substitute from error
+        raise
+    return result
+
+
+def _survives_pickling(error: Exception) -> bool:
+    try:
+        pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data
+    except Exception:  # noqa: BLE001 - the constructor of the error may raise anything
+        return False
+    return True
+
+
+def _perform(model: Callable[..., Any], run: dict[str, Any], sent: Mapping[str, RuleFile], directory: str) -> Result:
+    with collect_warnings() as warnings, track_files(sent, directory) as files:
+        try:
+            result = model(**copy.deepcopy(run))
+            return Result([{**row} for row in ([result] if isinstance(result, Mapping) else result)], warnings, files)
+        except Exception as error:
+            error.add_note(f"in the run with {run}")
+            if warnings:  # a failed rule is the likely cause, for example of a missing key in the state
+                error.add_note(f"earlier in this run, {warnings[0]}")
+            vars(error)[_FILE_USE] = files
+            raise

@@ -1,0 +1,186 @@
+"""Sweeps on a real Dask scheduler and workers on loopback. The workers' directory has none of the caller's files."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack, contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from tests.waiting import wait_until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not find_spec("distributed"), reason="needs Dask: pip install distributed"),
+]
+
+RULES = """
+from agentworld import every_beat, start
+from fees import FEE
+start({"fee": FEE})
+@every_beat()
+def rest(lake):
+    pass
+"""
+SCRIPT = """
+import json, os, sys, time
+from pathlib import Path
+from distributed import Client
+from agentworld.experiments import batch_run
+from agentworld.world import World
+
+def model(seed, signals):
+    world = World("lake.py", seed=seed, fast=True)
+    if seed == 1:
+        world = world.fork("strict", ["strict/lake.py"])
+    while Path(signals, f"hold-{seed}").exists():
+        Path(signals, f"held-{seed}-{os.getpid()}").touch()
+        time.sleep(0.05)
+    if Path(signals, f"fail-{seed}").exists():
+        raise KeyError(seed)
+    Path(signals, f"finished-{seed}-{os.urandom(8).hex()}").touch()
+    return world.module_state("lake")
+
+if __name__ == "__main__":
+    with Client(sys.argv[1]) as client:
+        options = {"iterations": 6, "results": "kept", "executor": client.get_executor()}
+        try:
+            print(json.dumps(batch_run(model, {"signals": os.getcwd()}, **options)))
+        except KeyError as error:
+            print(json.dumps(error.finished_rows))
+"""
+
+
+@contextmanager
+def running(*arguments, cwd, **options):
+    with subprocess.Popen([sys.executable, *map(str, arguments)], cwd=cwd, text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+class Cluster:
+    def __init__(self, stack, directory):
+        self.stack, self.directory = stack, directory
+        file = directory / "scheduler.json"
+        self.start("scheduler", "--port=0", f"--scheduler-file={file}")
+        wait_until(lambda: file.exists() and file.read_text().endswith("}"), "the scheduler's address")
+        self.address = json.loads(file.read_text())["address"]
+        self.workers = {}
+
+    def start(self, program, *arguments):
+        loopback = "--host=127.0.0.1", "--no-dashboard", "--dashboard-address=127.0.0.1:0"
+        command = "-m", f"distributed.cli.dask_{program}", *loopback, *arguments
+        return self.stack.enter_context(running(*command, cwd=self.directory))
+
+    def add_worker(self):
+        worker = self.start("worker", self.address, "--nthreads=1", "--no-nanny", f"--local-directory={self.directory}")
+        self.workers[worker.pid] = worker
+
+    def call(self):
+        return running("sweep.py", self.address, cwd=".", stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+    def sweep(self):
+        with self.call() as caller:
+            return read_fees(caller)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ExitStack() as stack:
+        cluster = Cluster(stack, tmp_path_factory.mktemp("workers"))
+        for _ in range(2):
+            cluster.add_worker()
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def study(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("strict").mkdir()
+    files = {"sweep.py": SCRIPT, "lake.py": RULES, "fees.py": "FEE = 1"}
+    for name, text in {**files, "strict/lake.py": RULES, "strict/fees.py": "FEE = 1"}.items():
+        Path(name).write_text(text)
+
+
+def read_fees(caller):
+    output, errors = caller.communicate(timeout=300)
+    assert caller.returncode == 0, errors
+    return [(row["seed"], row["fee"]) for row in json.loads(output)]
+
+
+def count_executions():
+    return Counter(int(file.name.split("-")[1]) for file in Path().glob("finished-*"))
+
+
+def count_kept():
+    return len(list(Path("kept").glob("*.run")))
+
+
+def wait_for_held_run(caller):
+    def is_held():
+        assert caller.poll() is None, caller.stderr.read()
+        # Dask repeats a run whose result is still on its way to the caller when the worker dies.
+        return list(Path().glob("held-5-*")) and count_executions().total() == count_kept() >= 2
+
+    wait_until(is_held, "kept runs and a held one")
+
+
+def test_workers_get_the_rule_files_of_the_caller_and_only_failed_or_changed_runs_are_repeated(cluster):
+    Path("fail-2").touch()
+    assert cluster.sweep() == [(seed, 1) for seed in (0, 1, 3, 4, 5)]
+    Path("fail-2").unlink()
+    Path("strict/fees.py").write_text("FEE = 2")
+    assert [seed for seed, _ in cluster.sweep()] == list(range(6))
+    assert count_executions() == Counter([*range(6), 1])
+    assert not list(cluster.directory.rglob("lake.py")) + list(cluster.directory.rglob("*.run"))
+
+
+def test_an_outdated_rule_file_on_a_worker_is_not_used(cluster, request):
+    for name, text in {"lake.py": RULES, "fees.py": "FEE = 99"}.items():
+        (cluster.directory / name).write_text(text)
+        request.addfinalizer((cluster.directory / name).unlink)
+    assert cluster.sweep() == [(seed, 1) for seed in range(6)]
+
+
+def test_a_worker_with_an_outdated_model_adds_no_results(cluster):
+    (cluster.directory / "outdated.py").write_text("def model(seed, signals):\n    return {'fee': 1}")
+    Path("outdated.py").write_text("def model(seed, signals):\n    return {'fee': 2}")
+    Path("sweep.py").write_text(SCRIPT.replace("if __name__", "from outdated import model\nif __name__"))
+    with cluster.call() as caller:
+        assert "a worker has imported another version of" in caller.communicate(timeout=300)[1]
+    assert count_kept() == 0
+
+
+def test_killing_the_caller_loses_no_finished_run(cluster):
+    Path("hold-5").touch()
+    with cluster.call() as caller:
+        wait_for_held_run(caller)
+        caller.send_signal(signal.SIGKILL)
+    kept = {file: file.stat().st_ino for file in Path("kept").glob("*.run")}
+    Path("hold-5").unlink()
+    assert cluster.sweep() == [(seed, 1) for seed in range(6)]
+    assert {file: file.stat().st_ino for file in kept} == kept
+    assert list(count_executions().values()).count(1) >= len(kept)
+    assert count_kept() == 6
+
+
+def test_killing_a_worker_loses_no_run_and_counts_none_twice(cluster):
+    Path("hold-5").touch()
+    with cluster.call() as caller:
+        wait_for_held_run(caller)
+        (held,) = Path().glob("held-5-*")
+        os.kill(cluster.workers.pop(int(held.name.split("-")[2])).pid, signal.SIGKILL)
+        Path("hold-5").unlink()
+        assert read_fees(caller) == [(seed, 1) for seed in range(6)]
+    cluster.add_worker()
+    assert count_executions() == Counter(range(6))
+    assert count_kept() == 6
