@@ -151,10 +151,24 @@ def test_an_outdated_rule_file_on_a_worker_is_not_used(cluster, request):
     assert cluster.sweep() == [(seed, 1) for seed in range(6)]
 
 
+def test_a_rule_file_that_the_caller_lacks_too_is_reported(cluster):
+    Path("strict/lake.py").unlink()
+    with cluster.call() as caller:
+        errors = caller.communicate(timeout=300)[1]
+    assert "strict/lake.py" in errors
+    assert "5 of 6 runs succeeded" in errors
+
+
 def test_a_worker_with_an_outdated_model_adds_no_results(cluster):
-    (cluster.directory / "outdated.py").write_text("def model(seed, signals):\n    return {'fee': 1}")
-    Path("outdated.py").write_text("def model(seed, signals):\n    return {'fee': 2}")
-    Path("sweep.py").write_text(SCRIPT.replace("if __name__", "from outdated import model\nif __name__"))
+    script = SCRIPT.replace("if __name__", "from outdated import model\nif __name__")
+    for fee in (1, 22):
+        for directory in (cluster.directory, Path()):
+            (directory / "outdated.py").write_text(f"FEE = {fee}\ndef model(seed, signals):\n    return {{'fee': FEE}}")
+        if fee == 1:
+            # Dask gives each idle worker one of the runs, so all of them import the first version.
+            Path("sweep.py").write_text(script.replace('"kept"', "None"))
+            cluster.sweep()
+    Path("sweep.py").write_text(script)
     with cluster.call() as caller:
         assert "a worker has imported another version of" in caller.communicate(timeout=300)[1]
     assert count_kept() == 0

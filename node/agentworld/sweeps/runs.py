@@ -20,7 +20,8 @@ from typing import Any, NamedTuple
 from agentworld.failures import collect_warnings
 from agentworld.file_tracking import FileUse, Origin, RuleFile, location_of, track_files
 from agentworld.modules import read_rule_file
-from agentworld.sweeps.sources import CodeVersions, check_versions
+from agentworld.sweeps.sources import CodeVersions, check_versions, remember_sources
+from agentworld_core.errors import InvalidField
 
 _FILE_USE = "_agentworld_file_use"
 """The attribute in which an error carries the FileUse of its run to the caller."""
@@ -47,11 +48,11 @@ class Runner:
         self._is_local = executor is None or isinstance(executor, ProcessPoolExecutor | ThreadPoolExecutor)
         self._own_file = functools.cache(read_rule_file)
         self._files_to_send: dict[str, RuleFile] = {}
-        self._pending: dict[int, tuple[Future[Result], dict[str, Any], set[str]]] = {}
+        self._pending: dict[int, tuple[Future[Result | Exception], dict[str, Any], set[str]]] = {}
         self._done = queue.SimpleQueue[int]()
 
     def start(self, number: int, run: dict[str, Any]) -> None:
-        future = Future[Result]()
+        future = Future[Result | Exception]()
         try:
             if self._executor is None:
                 future.set_result(_perform(self._model, run, {}, self._directory))
@@ -88,7 +89,6 @@ class Runner:
         """Return the outcome of a run, or None if the run had to be started again with the caller's rule files."""
         # Keep no reference to the future. While one exists, Dask repeats the finished run if its worker dies.
         future, run, sent = self._pending.pop(number)
-        outcome: Result | Exception
         try:
             outcome = future.result()
         except Exception as error:  # noqa: BLE001 - collect yields it
@@ -127,12 +127,16 @@ class _Task(NamedTuple):
     is_in_process_pool: bool
 
 
-def _perform_task(task: _Task) -> Result:
+def _perform_task(task: _Task) -> Result | Exception:
+    if task.directory is None:
+        remember_sources()
     try:
         check_versions(task.versions)
         result = _perform(task.model, task.run, task.files, task.directory or _first_working_directory())
         check_versions(task.versions)  # the model may have imported more modules
     except Exception as error:
+        if task.directory is None and _is_missing_rule_file(error):
+            return error  # Dask would log a raised error as a failure, although the caller usually sends the file
         # An error that the caller cannot unpickle breaks a process pool, and with it all other runs.
         if task.is_in_process_pool and not _survives_pickling(error):
             substitute = RuntimeError(f"{type(error).__name__}: {error}")
@@ -142,6 +146,11 @@ def _perform_task(task: _Task) -> Result:
             raise substitute from error
         raise
     return result
+
+
+def _is_missing_rule_file(error: Exception) -> bool:
+    loaded = vars(error)[_FILE_USE].loaded if _FILE_USE in vars(error) else ()
+    return isinstance(error, InvalidField) and any(origin.digest is None for origin in loaded)
 
 
 def _survives_pickling(error: Exception) -> bool:

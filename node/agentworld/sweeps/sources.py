@@ -6,6 +6,7 @@ import ast
 import functools
 import hashlib
 import inspect
+import os
 import site
 import sys
 import sysconfig
@@ -22,6 +23,7 @@ CodeVersions = dict[tuple[str, str], str | None]
 _OUR_PACKAGES = ("agentworld", "agentworld_client", "agentworld_core", "agentworld_sandbox")
 _MAIN_TESTS = ("__name__ == '__main__'", "'__main__' == __name__")
 _first_seen: dict[str, tuple[object, str | None]] = {}
+_remembered_modules: set[str] = set()
 
 
 def is_installed(module: str, file: str | None) -> bool:
@@ -34,9 +36,13 @@ def is_installed(module: str, file: str | None) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _is_in_library(file: str) -> bool:
+    return "/site-packages/" in file or os.path.realpath(file).startswith(_list_library_directories())
+
+
+@functools.cache
+def _list_library_directories() -> tuple[str, ...]:
     directories = [sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages()]
-    path = Path(file).resolve()
-    return "site-packages" in path.parts or any(path.is_relative_to(Path(name).resolve()) for name in directories)
+    return tuple(os.path.realpath(directory) + os.sep for directory in directories)
 
 
 def hash_source(namespace: Mapping[str, Any]) -> str | None:
@@ -50,6 +56,15 @@ def hash_source(namespace: Mapping[str, Any]) -> str | None:
     if spec is None or _first_seen.get(file, (None,))[0] is not spec:
         _first_seen[file] = spec, _hash_file(Path(file))
     return _first_seen[file][1]
+
+
+def remember_sources() -> None:
+    """Hash the user's modules now, because a worker outlives a sweep and the files may be edited before the next."""
+    for name in sys.modules.copy().keys() - _remembered_modules:
+        _remembered_modules.add(name)
+        namespace = getattr(sys.modules.get(name), "__dict__", {})
+        if isinstance(file := namespace.get("__file__"), str) and not is_installed(name, file):
+            hash_source(namespace)
 
 
 def _hash_file(path: Path) -> str | None:
