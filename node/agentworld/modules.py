@@ -18,7 +18,6 @@ from agentworld_client._moved import keep_old_names
 from agentworld_client.compiled_modules import is_script, read_compiled
 from agentworld_client.util.extras import how_to_install
 from agentworld_client.util.input_files import read_file
-from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
@@ -52,7 +51,7 @@ def read_rule_file(path: str) -> RuleFile:
     except InvalidField as error:
         return RuleFile(Origin(path, "invalid" if os.path.exists(path) else None), error, names)
     if not isinstance(module, ScriptSource):
-        return RuleFile(Origin(path, content_id(encode(module))), module, names)
+        return RuleFile(Origin(path, content_id(module.manifest_cbor + module.code)), module, names)
     origin = Origin(path, content_id(repr((module.path.name, module.source, sorted(module.imports.items()))).encode()))
     return RuleFile(origin, module._replace(origin=origin), (*names, *(f"{name}.py" for name in module.imports)))
 
