@@ -16,7 +16,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 ALIASES = {
-    "agentworld.modules:content_id": "agentworld_core.hashing:content_id",
+    "agentworld.world:description_of": "agentworld_client.description:description_of",
     "agentworld.world:read_module": "agentworld.modules:read_module",
     "agentworld.world:read_scripts": "agentworld.modules:read_scripts",
     "agentworld_client.agent:Genesis": "agentworld_core.messages:Genesis",

@@ -29,6 +29,7 @@ from agentworld_core.codec import (
     Value,
     bytes_up_to,
     decode,
+    decode_value,  # noqa: F401 - released programs may import it from here
     decode_without_floats,
     encode_value,
     items_up_to,

@@ -143,7 +143,8 @@ def test_failure_names_its_cause_and_changes_nothing(world, by, cause):
     [
         lambda world: world.agent("Not an id"),
         lambda world: world.agent("ada").action("Not a kind"),
-        lambda world: world.agent("ada").action("agent.move", to=[0.5, 1]),
+        lambda world: world.agent("ada").action("agent.move", to=[float("nan"), 1]),
+        lambda world: world.agent("ada").act("agent.move", to=[0.5, 1]),
         lambda world: world.agent("ada").action("message.send", body="x" * 100_000),
         lambda world: world.agent("ada").act("nobody.listens"),
     ],
@@ -383,8 +384,9 @@ def test_encoding_without_the_rust_extension():
     deep = 1
     for _ in range(13):
         deep = [deep]
+    values = (float("inf"), {1: 2}, 2**64, deep, deep[0], 0.5)
     for write in (encoding._write_in_python, encoding.write):
-        assert [write(value, 4) is None for value in (0.5, {1: 2}, 2**64, deep, deep[0])] == [True] * 4 + [False]
+        assert [write(value, 4) is None for value in values] == [True] * 4 + [False] * 2
 
 
 @pytest.mark.slow
