@@ -280,9 +280,10 @@ class WorldServer(Server[Any]):
         return next(iter(self._watch.players)) if ctx.request is None else str(ctx.request.user.username)
 
     async def _list_tools(self, ctx: Any, _params: Any) -> ListToolsResult:
-        await self._settle(self._caller(ctx))
+        name = self._caller(ctx)
+        await self._settle(name)
         await self._rules_changed()
-        name, tools = self._caller(ctx), _publish(self._tools)
+        tools = _publish(self._tools)
         if self._listed.get(name, (None,))[0] is not self._tools:
             self._record(name, tools=[tool.model_dump(by_alias=True, exclude_none=True) for tool in tools])
         # Clients of later MCP revisions have no session. They subscribe to notifications instead.

@@ -24,7 +24,9 @@ MIN_FUEL_LIMIT = 1_000_000
 MAX_FUEL_LIMIT = 10_000_000_000
 """The highest fuel limit, which is a few seconds of CPU time for one call."""
 MAX_SCALED_OUTPUT_BYTES = 2 * 1024 * 1024
-"""The most output of one call in protocol version 4. Later versions allow twice as much."""
+"""The most output of one call in protocol version 4."""
+MAX_POPULATION_OUTPUT_BYTES = 4 * 1024 * 1024
+"""The most output of one call from protocol version 5 on, which is enough to step a whole population."""
 MAX_SCALED_COUNT = 65_536
 """The most changed rows, events or removed agents of one call, and the most calls of one module in a block."""
 MAX_BLOCK_FACTOR = 4
@@ -58,7 +60,7 @@ def with_fuel_limit(module: ModuleManifest, fuel_limit: int, rules: int) -> Modu
         return module
     max_output_bytes = MAX_SCALED_OUTPUT_BYTES
     if rules >= SCALED_COUNTS:
-        max_output_bytes *= 2
+        max_output_bytes = MAX_POPULATION_OUTPUT_BYTES
         # A module that declares less than the maximum may rely on that limit, for example to be called once per block.
         if limits.max_emits == SYSTEM_LIMITS.max_emits:
             limits = replace(limits, max_emits=scaled_count(limits.max_emits, fuel_limit))
