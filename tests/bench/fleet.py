@@ -52,7 +52,7 @@ class Sizes:
     few: int = 10
     living: int = 20
     many: int = 500
-    edits: int = 9
+    edits: int = 21
     restarts: int = 3
     window_seconds: float = 40.0
     is_timed: bool = True
@@ -277,7 +277,8 @@ def check_pace(windows: Sequence[Usage], *, worlds: int, status_age: float) -> N
 def measure_reactions(cluster: Cluster, sizes: Sizes) -> Reactions:
     """Edit Worlds from all over the fleet. Then revoke keys in the last Worlds, which a first pass reaches last."""
     namespaces = cluster.namespaces
-    edits = [time_edit(cluster, namespaces[number * len(namespaces) // sizes.edits]) for number in range(sizes.edits)]
+    stride = max(1, len(namespaces) // sizes.edits)
+    edits = [time_edit(cluster, namespaces[number * stride % len(namespaces)]) for number in range(sizes.edits)]
     starts, revocations = [], []
     for namespace in namespaces[-sizes.restarts :]:
         key_id = cluster.request("GET", "MembershipKey", namespace, f"{WORLD}-1")["status"]["activeKeyId"]

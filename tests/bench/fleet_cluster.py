@@ -44,7 +44,7 @@ MODULES = ("town",)
 CREATED_AT_ONCE = 20
 """The number of Worlds that start together. More would only wait in the operator's queue."""
 UNUSED_ADMISSION_PLUGINS = ("ServiceAccount", "LimitRanger", "ResourceQuota", "PodSecurity")
-GO_SETTINGS = {"GOGC": "400", "GOMEMLIMIT": "4GiB"}
+GO_SETTINGS = {"GOGC": "400", "GOMEMLIMIT": "8GiB"}
 """Fewer garbage collections in etcd and the API server, which leaves more of the cores to the operator."""
 AUDIT_POLICY = {
     "apiVersion": "audit.k8s.io/v1",
