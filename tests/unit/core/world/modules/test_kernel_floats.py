@@ -98,6 +98,16 @@ def test_a_module_that_does_not_accept_floats_never_gets_one(max_batch):
     assert "module.call_failed" not in kinds(result)
 
 
+def test_a_float_cannot_hide_an_action_from_such_a_module_that_observes_all_actions():
+    world, seen = create_world(echo), []
+    subscriptions = [{"event_kinds": ["action.taken"]}]
+    world.install("log", lambda given: seen.append(given["event"]["payload"]) or {}, subscriptions=subscriptions)
+    refused, accepted = world.step(*[world.signed("ada", "boat.steer", {"by": by}) for by in (2.5, 3)]).receipts
+    assert refused.message.startswith("payload.by: is a float, which log cannot read")
+    assert accepted.ok
+    assert [event["payload"] for event in seen] == [{"by": 3}]
+
+
 def test_an_event_with_a_float_is_reported_as_a_failure_of_such_a_module():
     world = create_world(lambda _: {"emits": [{"kind": "boat.moved", "payload": {"by": 0.5}}]})
     world.install("log", lambda _: pytest.fail("it was called"), subscriptions=[{"event_kinds": ["boat.moved"]}])
