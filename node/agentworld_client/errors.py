@@ -197,9 +197,11 @@ def _checked_address(url: str, text: str) -> str:
     return url.rstrip("/")
 
 
-def nonsense(path: str, reason: str) -> GatewayError:
+def nonsense(path: str, reason: str, *, remedy: str = "") -> GatewayError:
     """Build the GatewayError ``bad_answer`` for a malformed response to a request for ``path``."""
     document = {"code": "bad_answer", "message": f"invalid response from {path}: {reason}"}
+    if remedy:
+        document["remedy"] = remedy
     return GatewayError(document, status=502)
 
 

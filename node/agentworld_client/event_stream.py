@@ -184,7 +184,8 @@ async def _parse_events(
             elif line.startswith(b":"):
                 yield None
         if len(buffer) > limit:
-            raise nonsense("/v1/events", f"a line exceeds {limit} bytes")
+            remedy = "follow fewer kinds of events, or pass a higher max_answer_bytes to GatewayClient"
+            raise nonsense("/v1/events", f"a line exceeds {limit} bytes", remedy=remedy)
 
 
 def filter_query(wanted: EventFilter) -> str:

@@ -98,7 +98,7 @@ from agentworld_node.util.aio import start_shared_task
 log = logging.getLogger(__name__)
 
 MAX_CACHED_RECEIPT_BLOCKS = 64
-# The encoded size of the cached receipts. Clients choose which blocks are cached, and one can have 8 MiB of results.
+# The encoded size of the cached receipts. Clients choose which blocks are cached, and one can have 16 MiB of results.
 MAX_CACHED_RECEIPT_BYTES = 4 * 1024 * 1024
 SMALL_BLOCK_ACTIONS = 64
 """A block with at most this many actions is written within a few milliseconds, so the event loop may write it."""

@@ -29,7 +29,11 @@ MAX_POPULATION_OUTPUT_BYTES = 4 * 1024 * 1024
 """The most output of one call from protocol version 5 on, which is enough to step a whole population."""
 MAX_SCALED_COUNT = 65_536
 """The most changed rows, events or removed agents of one call, and the most calls of one module in a block."""
-MAX_BLOCK_FACTOR = 4
+MAX_BLOCK_FACTOR = 2
+"""A call starts only if the block has room for its largest output, which can be almost the whole default budget.
+
+Twice the budget leaves room for the subscribers of its events. More would make blocks that clients cannot read.
+"""
 
 
 def fuel_limit_of(tree: Tree) -> int:

@@ -124,6 +124,15 @@ def test_removals_grow_with_the_fuel_from_version_5(rules: int, count: int, code
     assert [failure["code"] for failure in failures_of(world)] == codes
 
 
+@pytest.mark.slow
+def test_the_highest_fuel_limit_only_doubles_the_events_of_a_block() -> None:
+    output = {"emits": [{"kind": "lake.caught", "payload": {}}] * 35_000}
+    world = create_world(lambda _: output, MAX_FUEL_LIMIT, rules=SCALED_COUNTS, max_emits=64, max_output_bytes=2**18)
+    result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in (1, 2, 3)])
+    assert result.exhausted
+    assert sum(event.kind == "module.emitted" for event in result.events) == 70_000
+
+
 @pytest.mark.parametrize("rules", [0, 1, 3, MAX_PROTOCOL_VERSION])
 def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules: int) -> None:
     results = [create_world(failing("out_of_fuel", text), rules=rules).move("ada") for text in ("", PLACE)]
