@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld.values import DEEPEST, kept
+from agentworld.values import encode_row
 from agentworld_client.util.numpy_values import to_builtin
-from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_id
 from agentworld_core.ledger.fork_state import FirstState, pack_state
@@ -25,8 +24,6 @@ from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 
 Tables = dict[tuple[str, str], dict[str, bytes]]
 """The encoded rows of each table by key. A table is identified by its module's id and its name."""
-
-_PLAIN_TYPES = frozenset({str, int, bool, float, bytes, type(None)})
 
 
 def encode_tables(tables: Mapping[str, Any]) -> Tables:
@@ -93,15 +90,15 @@ def _encode_table(content: Any, field: str, *, max_key_bytes: int) -> dict[str, 
             raise InvalidField("occurs twice", field=place, remedy="use unique keys; 1 and '1' are the same key")
         if len(key.encode()) > max_key_bytes:
             raise InvalidField(f"has a key of more than {max_key_bytes} bytes", field=place, remedy="use shorter keys")
-        rows[key] = _encode_row(row, place)
+        rows[key] = _encode_given_row(row, place)
     return rows
 
 
-def _encode_row(row: Any, place: str) -> bytes:
+def _encode_given_row(row: Any, place: str) -> bytes:
     if row is None:
         raise InvalidField("a row cannot be None", field=place, remedy="leave it out, or use an empty dict")
     try:
-        data = encode_value(kept(_to_plain(row, 0)))
+        data = encode_row("row", to_builtin(row))
     except (TypeError, ValueError, MalformedEncoding) as error:
         remedy = "convert it to data that a rule could store, such as sorted(...) of a set or str(...) of a dict's key"
         raise InvalidField(str(error), field=place, remedy=remedy) from error
@@ -109,14 +106,3 @@ def _encode_row(row: Any, place: str) -> bytes:
         message = f"has {len(data)} bytes, but a row has at most {MAX_ROW_BYTES}"
         raise InvalidField(message, field=place, remedy="split it into several rows")
     return data
-
-
-def _to_plain(value: Any, depth: int) -> Any:
-    """Convert NumPy's values, and mappings such as the views of networkx. ``kept`` rejects all that remains."""
-    if type(value) in _PLAIN_TYPES or depth > DEEPEST:
-        return value
-    if isinstance(value, Mapping):
-        return {str(key) if isinstance(key, str) else key: _to_plain(item, depth + 1) for key, item in value.items()}
-    if isinstance(value, list | tuple | range):
-        return [_to_plain(item, depth + 1) for item in value]
-    return to_builtin(value)
