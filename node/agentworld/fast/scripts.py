@@ -89,16 +89,16 @@ class ResidentScript(WorldScript):
             f"{module}.py: {name}"
             for module, namespace in sorted(self._namespaces.items())
             for name, value in namespace.items()
-            if not name.startswith("__") and is_plain(value) and fresh[module].get(name, ...) != value
+            if not name.startswith("__") and _is_plain(value) and fresh[module].get(name, ...) != value
         ]
 
 
-def is_plain(value: object, depth: int = 0) -> bool:
+def _is_plain(value: object, depth: int = 0) -> bool:
     """Return whether a value is data that two executions of a script can compare. A function, for example, is not."""
     if isinstance(value, dict):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple | set):
-        return depth < 16 and all(is_plain(item, depth + 1) for item in value)
+        return depth < 16 and all(_is_plain(item, depth + 1) for item in value)
     return isinstance(value, _PLAIN_TYPES)
 
 

@@ -3,13 +3,14 @@
 A fast world runs its scripts in this interpreter. Of a module, it reads only the manifest, the description and the
 initial state. The first world of a script builds it, which reports all errors and makes it the *template*. For other
 parameter values, the top level of the script runs in this interpreter. If it declares the same rules as the template's,
-with no more work and no more data, the build would succeed too and give the same manifest. The world then starts from a
+with no more lines and no more memory, the build would succeed too and give the same manifest. The world then starts from a
 *stand-in*: a module with that manifest and the new initial state, whose code only traps. In every other case the script
 is built at once.
 
 The rest of the library relies on these properties:
 
-- A script that cannot be built raises the same error as in a signed world, when the world is created.
+- A script that cannot be built raises the same error as in a signed world, when the world is created. The exception is
+  a single line that runs out of fuel without memory, such as ``sum(range(N))``. Its error comes with the build.
 - The genesis, its hash and the code in the state are those of a signed world wherever a program can see them: in
   ``verify``, ``export``, ``fork``, ``connect`` and ``value``. Each of these calls ``build_postponed`` first.
 - A copy or a pickled world builds from the source that it holds, and reads no file.
@@ -20,6 +21,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import sys
+import tracemalloc
 from collections.abc import Hashable, Mapping, Sequence
 from pathlib import Path
 from types import FrameType
@@ -27,7 +29,6 @@ from typing import Any, NamedTuple
 
 from agentworld.emulation.rewriting import compile_script
 from agentworld.fast.chain import FastChain
-from agentworld.fast.scripts import is_plain
 from agentworld.modules import ScriptSource, build_module
 from agentworld.native import RULE_ERRORS, WorldScript
 from agentworld.parameters import without_values
@@ -38,7 +39,13 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module, manifest_of, split_modules
 from agentworld_core.signing import Signer, add_signature
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_core.world.modules.sandbox import DESCRIPTION, INITIAL_STATE, custom_section, initial_state
+from agentworld_core.world.modules.sandbox import (
+    DESCRIPTION,
+    INITIAL_STATE,
+    MAX_STATE_BYTES,
+    custom_section,
+    initial_state,
+)
 
 CODE_PREFIXES = ("world", "artifact", "module/")
 """The start of the state keys whose values depend on the code of the modules."""
@@ -55,7 +62,7 @@ _CUSTOM_SECTION, _EXPORT_SECTION = 0, 7
 _MAX_LINES = 100_000
 """The most lines that a top level may execute. Tracing a longer one would take as long as building the script."""
 _SPARE_LINES = 100
-_SPARE_BYTES = 1024
+_SPARE_BYTES = 16 * 1024
 
 
 class _TooMuchWork(BaseException):
@@ -63,19 +70,19 @@ class _TooMuchWork(BaseException):
 
 
 class _Outline(NamedTuple):
-    """The result of a script's top level: its declarations, its encoded initial state, its work and its data."""
+    """The result of a script's top level: its declarations, its encoded initial state, its lines and its memory."""
 
     kinds: Mapping[str, Any]
     state: bytes
     lines: int
-    size: int
+    peak_bytes: int
 
 
 class _Trial(WorldScript):
-    """One silent execution of a script's top level, which counts its lines and measures its global variables."""
+    """One silent execution of a script's top level, which counts its lines and measures its peak memory."""
 
     def __init__(self, path: Path, source: bytes, imports: Mapping[str, bytes]):
-        self.lines = self.size = 0
+        self.lines = self.peak_bytes = 0
         self._files = {str(path.with_name(f"{name}.py")): text for name, text in imports.items()} | {str(path): source}
         super().__init__(path, source, imports)
 
@@ -84,14 +91,14 @@ class _Trial(WorldScript):
         for file, source in self._files.items():
             compile_script(source, file)  # the result is cached, and compiling is slow while tracing
         previous = sys.gettrace()
+        tracemalloc.start()
         sys.settrace(self._trace)
         try:
             super()._run_top_level()
         finally:
             sys.settrace(previous)
-        namespaces = [vars(sys.modules[name]) for name in self._local_modules if name in sys.modules]
-        values = [value for namespace in namespaces for name, value in namespace.items() if name != "__builtins__"]
-        self.size = sum(len(repr(value)) for value in values if is_plain(value))
+            self.peak_bytes = tracemalloc.get_traced_memory()[1]
+            tracemalloc.stop()
 
     def _trace(self, frame: FrameType, _event: str, _argument: object) -> Any:
         if frame.f_code.co_filename not in self._files:
@@ -138,13 +145,15 @@ def build_postponed(chain: FastChain, codes: Mapping[str, ScriptSource], governo
 
 def _create_stand_in(code: ScriptSource, built: ScriptSource, module: GenesisModule) -> GenesisModule | None:
     """Return a stand-in for ``code``, or None unless it is as easy to build as ``built``, which gave ``module``."""
+    if tracemalloc.is_tracing():  # a trial would end the program's own measurement
+        return None
     old = _find_outline(built.path, built.source, _imports_of(built))
     if old is None or old.state != initial_state(module.code):
         return None
     new = _find_outline(code.path, code.source, _imports_of(code))
-    if new is None or new.kinds != old.kinds:
+    if new is None or new.kinds != old.kinds or len(new.state) > MAX_STATE_BYTES:
         return None
-    if new.lines > old.lines + _SPARE_LINES or new.size > old.size + _SPARE_BYTES:
+    if new.lines > old.lines + _SPARE_LINES or new.peak_bytes > old.peak_bytes + _SPARE_BYTES:
         return None
     stand_in = _create_trapping_code(parse_manifest(manifest_of(module, "modules")).called_exports)
     stand_in += _encode_custom(DESCRIPTION, custom_section(module.code, DESCRIPTION))
@@ -164,7 +173,7 @@ def _find_outline(path: Path, source: bytes, imports: tuple[tuple[str, bytes], .
     kinds: dict[str, Any] = {**trial.kinds()}
     start = kinds.pop("start")
     state = encode_value(start) if start else b""
-    return _Outline(kinds, state, trial.lines, trial.size + len(state))
+    return _Outline(kinds, state, trial.lines, trial.peak_bytes)
 
 
 def _imports_of(code: ScriptSource) -> tuple[tuple[str, bytes], ...]:

@@ -18,6 +18,7 @@ from agentworld import chance, every_beat, on, rows, start, view
 
 RATE = 2
 SIZE = 1
+CELLS = 1
 BEATS = 1
 TABLE = "gold"
 print("loading")
@@ -25,6 +26,14 @@ start({"share": 100 // RATE})
 gold, padding = rows(TABLE), [0] * SIZE
 while RATE == 13:
     pass
+
+
+class Grid:
+    def __init__(self):
+        self.cells = [0] * CELLS
+
+
+grid = Grid()
 
 
 @on("bank.earn")
@@ -112,7 +121,7 @@ def test_value_that_changes_the_declarations_or_adds_much_data_is_built_at_once(
     assert builds == ["bank.py"]
 
 
-@pytest.mark.parametrize("values", [{"RATE": 0}, {"RATE": 13}, {"SIZE": 3_000_000}])
+@pytest.mark.parametrize("values", [{"RATE": 0}, {"RATE": 13}, {"SIZE": 3_000_000}, {"CELLS": 3_000_000}])
 def test_value_that_breaks_the_build_raises_the_same_error_as_in_a_signed_world(bank, builds, values):
     errors = []
     for fast in (True, False):
