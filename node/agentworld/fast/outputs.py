@@ -20,12 +20,12 @@ from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest
 from agentworld_core.world.modules.module_table import ModuleTable
 from agentworld_core.world.modules.output import (
     MAX_NOTES,
-    MAX_REMOVED,
     MAX_RESULT_BYTES,
     MAX_ROW_BYTES,
     RULE_DECISION,
     is_kernel_kind,
     max_changed_rows,
+    max_removed_agents,
 )
 from agentworld_core.world.modules.parsing import expect_id, expect_text
 from agentworld_core.world.modules.sandbox import MAX_STATE_BYTES
@@ -193,7 +193,8 @@ class OutputStore:
     def _find_leaving(self, handler: Handler) -> list[Payload] | None:
         """Return the payloads of ``agent.left``. Return None if one is invalid, or if a module may receive it."""
         data = write(handler.script.removed, NESTING)
-        if data is None or self._is_leaving_heard or len(handler.script.removed) > MAX_REMOVED:
+        max_removed = max_removed_agents(handler.module.limits.max_gas, self._draft.rules)
+        if data is None or self._is_leaving_heard or len(handler.script.removed) > max_removed:
             return None
         left: list[Payload] = []
         for agent_id, reason in read(data)[0].items():  # the kernel removes them in the order of the encoding
