@@ -25,6 +25,7 @@ from mcp import Client
 
 from agentworld.world import World
 from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.mcp.notes import redact
 from agentworld_client.mcp.server import WorldServer, serving
 from agentworld_client.mcp.usage import usage_table
 
@@ -162,9 +163,8 @@ async def run(options: argparse.Namespace) -> None:
 
         async def ask(agent: str, request: dict[str, Any]) -> dict[str, Any]:
             reply = await request_answer(http, options.url, {"model": options.model, **request})
-            if key and "error" in reply:  # the error is printed too, and servers quote a key that they reject
-                reply["error"] = reply["error"].replace(key, "[redacted]")
-            return reply
+            # The transcript stores no credentials, so a rerun could not repeat a call that had them.
+            return {name: redact(value) if isinstance(value, str) else value for name, value in reply.items()}
 
         settings = {"temperature": options.temperature, "max_tokens": options.max_tokens}
         root = await play(

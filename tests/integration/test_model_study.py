@@ -33,7 +33,7 @@ def call(month, tons):
 SCRIPT = {
     "ada": [call(1, 10), call(2, 10), call(3, 10)],
     "bob": ['{"call": null}', call(9, 10), "refusal"],
-    "cy": ["I would like some fish.", call(2, "many"), call(3, "\ud800")],
+    "cy": ["I would like some fish.", call(2, "see https://a:b@lake.test"), call(3, "\ud800")],
     "di": ["silence", call(2, 5), call(3, float("nan"))],
     "eve": ["unauthorized", "web page", "disconnect"],
 }

@@ -19,6 +19,8 @@ from typing import Any
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import InvalidField
 
+__all__ = ["redact"]
+
 FAILURES = ("invalid", "refused", "timeout", "error")
 
 _REDACTED = "[redacted]"
@@ -47,10 +49,8 @@ def build_note(fields: Mapping[str, Any]) -> dict[str, Any]:
 
     Raises InvalidField if a field has no JSON form, or if the usage or the failure could not be counted later.
     """
-    secrets = [text for name, text in os.environ.items() if _SECRET_NAME.search(name)]
-    secrets = sorted({text.strip() for text in secrets if len(text.strip()) >= _MIN_SECRET_LENGTH}, key=len)[::-1]
     given = {name: value for name, value in fields.items() if value is not None}
-    note: dict[str, Any] = _to_json(given, secrets, path=())
+    note: dict[str, Any] = _to_json(given, _find_secrets(), path=())
     if note.get("failure", FAILURES[0]) not in FAILURES:
         remedy = "pass the text of an error as error=..."
         raise InvalidField(f"must be one of {', '.join(FAILURES)}", field="failure", remedy=remedy)
@@ -61,6 +61,20 @@ def build_note(fields: Mapping[str, Any]) -> dict[str, Any]:
     if "error" in note:
         note.setdefault("failure", "timeout" if _is_timeout(given["error"]) else "error")
     return note
+
+
+def redact(text: str) -> str:
+    """Return a text as a note would store it, without API keys and without the passwords in URLs.
+
+    Pass a model's answer through this before you act on it. A rerun from the transcript then makes the same calls.
+    """
+    return _redact(text, _find_secrets())
+
+
+def _find_secrets() -> list[str]:
+    """Return the values of the environment variables that hold credentials, the longest first."""
+    secrets = {text.strip() for name, text in os.environ.items() if _SECRET_NAME.search(name)}
+    return sorted((text for text in secrets if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True)
 
 
 def count_tokens(usage: Any) -> tuple[int, int]:
