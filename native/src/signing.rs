@@ -22,6 +22,10 @@ impl SigningKey {
         Self { secret, public }
     }
 
+    fn public_key<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        PyBytes::new(py, self.public.as_bytes())
+    }
+
     fn sign<'py>(&self, py: Python<'py>, data: &[u8]) -> Bound<'py, PyBytes> {
         PyBytes::new(py, &raw_sign::<Sha512>(&self.secret, data, &self.public).to_bytes())
     }

@@ -23,8 +23,9 @@ else:
     _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
-INTERFACE = 9
+INTERFACE = 10
 _ACTION_SCHEMA_NUMBER = 1
+_SEED_BYTES = 32
 
 
 class TreeNode(Protocol):
@@ -134,10 +135,12 @@ def accept_actions(encodings: Sequence[bytes], world_id: str, max_nonce: int) ->
     return accepted
 
 
-def create_signer(seed: bytes) -> Callable[[bytes], bytes] | None:
-    """Return a function that signs data with an Ed25519 seed in Rust, or None if the caller must fall back."""
-    sign: Callable[[bytes], bytes] | None = None if library is None else library.SigningKey(bytes(seed)).sign
-    return sign
+def expand_key(seed: bytes) -> tuple[bytes, Callable[[bytes], bytes]] | None:
+    """Return the public key of an Ed25519 seed and a function that signs with it, or None to fall back."""
+    if library is None or type(seed) is not bytes or len(seed) != _SEED_BYTES:
+        return None
+    key = library.SigningKey(seed)
+    return key.public_key(), key.sign
 
 
 def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str], int]) -> int | None:

@@ -69,23 +69,18 @@ class Ed25519Signer:
     """A signer that holds an Ed25519 private key in memory, created from its 32-byte seed."""
 
     def __init__(self, seed: bytes):
-        self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.seed = seed
-        self.public_key = self._key.public_key().public_bytes_raw()
+        # Ed25519 is deterministic, so the Rust extension returns the same bytes as OpenSSL.
+        self.public_key, self._sign = native.expand_key(seed) or _expand_key(seed)
         self.key_id = key_id_of(self.public_key)
 
     def sign(self, data: bytes) -> bytes:
         """Return the 64-byte Ed25519 signature of the data."""
         return self._sign(bytes(data))
 
-    @functools.cached_property
-    def _sign(self) -> Callable[[bytes], bytes]:
-        """Ed25519 is deterministic, so the Rust extension returns the same bytes as OpenSSL."""
-        return native.create_signer(self.seed) or self._key.sign
-
     def pem(self) -> bytes:
         """Return the private key as unencrypted PKCS#8 PEM, the format of key files and Secrets."""
-        return self._key.private_bytes(
+        return Ed25519PrivateKey.from_private_bytes(self.seed).private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.PKCS8,
             serialization.NoEncryption(),
@@ -100,7 +95,12 @@ class Ed25519Signer:
         return f"Ed25519Signer({self.key_id})"
 
     def __reduce__(self) -> tuple[type[Ed25519Signer], tuple[bytes]]:
-        return Ed25519Signer, (self.seed,)  # the key object of ``cryptography`` cannot be pickled
+        return Ed25519Signer, (self.seed,)  # the expanded key cannot be pickled
+
+
+def _expand_key(seed: bytes) -> tuple[bytes, Callable[[bytes], bytes]]:
+    key = Ed25519PrivateKey.from_private_bytes(seed)
+    return key.public_key().public_bytes_raw(), key.sign
 
 
 def signed_bytes(message: Any) -> bytes:

@@ -119,4 +119,5 @@ def test_the_key_cache_is_bounded_and_an_evicted_key_still_verifies():
 
 @given(st.binary(min_size=32, max_size=32), st.binary(max_size=600))
 def test_the_extension_signs_exactly_as_openssl_does(seed, data):
-    assert native.create_signer(seed)(data) == Ed25519PrivateKey.from_private_bytes(seed).sign(data)
+    (public_key, sign), key = native.expand_key(seed), Ed25519PrivateKey.from_private_bytes(seed)
+    assert (public_key, sign(data)) == (key.public_key().public_bytes_raw(), key.sign(data))
