@@ -3,9 +3,9 @@
 A fast world runs its scripts in this interpreter. Of a module, it reads only the manifest, the description and the
 initial state. The first world of a script builds it, which reports all errors and makes it the *template*. For other
 parameter values, the top level of the script runs in this interpreter. If it declares the same rules as the template's,
-with no more lines and no more memory, the build would succeed too and give the same manifest. The world then starts from a
-*stand-in*: a module with that manifest and the new initial state, whose code only traps. In every other case the script
-is built at once.
+with no more lines and no more memory, the build would succeed too and give the same manifest. The world then starts
+from a *stand-in*: a module with that manifest and the new initial state, whose code only traps. In every other case the
+script is built at once.
 
 The rest of the library relies on these properties:
 
