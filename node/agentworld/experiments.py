@@ -46,8 +46,8 @@ def batch_run(
 ) -> list[dict[str, Any]]:
     """Run a model for every combination of parameters, and return the results as rows for ``pandas.DataFrame``.
 
-    ``model`` is called with ``seed`` and the parameters as keyword arguments, and returns a dict or several dicts. For
-    example::
+    ``model`` is called with ``seed`` and the parameters as keyword arguments, and returns a dict, several dicts or a
+    pandas DataFrame. For example::
 
         rows = batch_run(season, {"fish": [10, 20, 40]}, iterations=5, number_processes=4)
 

@@ -22,7 +22,7 @@ from collections import ChainMap, Counter
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager
 from types import CodeType, FunctionType, MappingProxyType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from agentworld.file_tracking import Origin
 from agentworld.modules import ScriptSource
@@ -170,7 +170,21 @@ class _Walk:
         parts: Any = value.__reduce_ex__(4) if reduce is None else reduce(value)
         if isinstance(parts, str):  # the name of a global, such as a function with functools.cache
             return type(value), parts, getattr(value, "__wrapped__", None)
-        return [list(part) if isinstance(part, Iterator) else part for part in parts]
+        parts = [list(part) if isinstance(part, Iterator) else part for part in parts]
+        if len(parts) > 2 and type(parts[2]) is dict:
+            parts[2] = {name: item for name, item in parts[2].items() if not self._is_cached_view(value, name, item)}
+        return cast("list[object]", parts)
+
+    def _is_cached_view(self, owner: object, name: object, item: object) -> bool:
+        """Return whether an attribute is an object that a library creates on first use, such as a graph's ``edges``.
+
+        Merely reading it would otherwise change the key. Any other cached value counts, because it can be assigned.
+        """
+        view = inspect.getattr_static(type(owner), str(name), None)
+        if not isinstance(view, functools.cached_property):
+            return False
+        library = view.func.__module__.partition(".")[0]
+        return type(item).__module__.partition(".")[0] == library and not self._is_own(view.func.__globals__)
 
     def _add_function(self, function: FunctionType) -> None:
         code, namespace = function.__code__, function.__globals__

@@ -13,7 +13,7 @@ import os
 import pickle
 import queue
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, NamedTuple
 
@@ -164,11 +164,22 @@ def _survives_pickling(error: Exception) -> bool:
 def _perform(model: Callable[..., Any], run: dict[str, Any], sent: Mapping[str, RuleFile], directory: str) -> Result:
     with collect_warnings() as warnings, track_files(sent, directory) as files:
         try:
-            result = model(**copy.deepcopy(run))
-            return Result([{**row} for row in ([result] if isinstance(result, Mapping) else result)], warnings, files)
+            return Result(_to_rows(model(**copy.deepcopy(run))), warnings, files)
         except Exception as error:
             error.add_note(f"in the run with {run}")
             if warnings:  # a failed rule is the likely cause, for example of a missing key in the state
                 error.add_note(f"earlier in this run, {warnings[0]}")
             vars(error)[_FILE_USE] = files
             raise
+
+
+def _to_rows(result: Any) -> list[dict[str, Any]]:
+    """Convert the result of a model to rows. Raises TypeError if it has no named columns."""
+    if hasattr(result, "iterrows"):  # a DataFrame, whose index has data unless it only counts the rows
+        is_counter = result.index.names == [None] and list(result.index) == list(range(len(result)))
+        result = result.reset_index(drop=is_counter).to_dict("records")
+    rows = list(result) if isinstance(result, Iterable) and not hasattr(result, "keys") else [result]
+    if not all(hasattr(row, "keys") for row in rows):
+        remedy = 'return a dict such as {"stock": 97}, a list of dicts, or a DataFrame'
+        raise TypeError(f"the model returned {result!r:.80}; {remedy}")
+    return [{**row} for row in rows]

@@ -14,7 +14,9 @@ from decimal import Decimal
 from functools import partial
 from pathlib import Path
 
+import networkx as nx
 import numpy as np
+import pandas as pd
 import pytest
 
 from agentworld import experiments
@@ -116,6 +118,36 @@ def test_different_values_never_share_a_result_and_equal_values_do():
 
 def test_arguments_of_partial_are_part_of_the_key():
     assert stamps(partial(stamp, a=1)) == stamps(partial(stamp, a=1)) != stamps(partial(stamp, a=1.0))
+
+
+def test_reading_a_graph_does_not_change_the_key_but_a_new_edge_does():
+    graph = nx.path_graph(5)
+
+    def model(seed):
+        return {"edges": len(graph.edges), "degree": graph.degree[0], **stamp(seed)}
+
+    first = stamps(model)
+    assert stamps(model) == first
+    graph.add_edge(0, 4)
+    assert stamps(model) != first
+
+
+@pytest.mark.parametrize(
+    ("result", "rows"),
+    [
+        (pd.DataFrame({"a": [1, 2]}), [{"a": 1}, {"a": 2}]),
+        (pd.DataFrame({"a": [1]}, index=pd.Index(["x"], name="kind")), [{"kind": "x", "a": 1}]),
+        (pd.Series({"a": 1, "b": 2}), [{"a": 1, "b": 2}]),
+    ],
+)
+def test_a_model_can_return_the_tables_of_pandas(result, rows):
+    assert batch_run(lambda seed: result, {}) == [{"seed": 0, **row} for row in rows]
+
+
+@pytest.mark.parametrize("result", [None, 0.5, "text", [1, 2]])
+def test_a_model_that_returns_no_rows_is_told_what_to_return(result):
+    with pytest.raises(TypeError, match=r"the model returned .*; return a dict"):
+        batch_run(lambda seed: result, {})
 
 
 def test_a_value_that_cannot_be_identified_is_refused_with_its_place():
