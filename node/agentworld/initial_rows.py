@@ -76,7 +76,10 @@ def _encode_table(content: Any, field: str, *, max_key_bytes: int) -> dict[str, 
         pairs = content.items()
     else:
         message = f"must be a dict from key to row, not a {type(content).__name__}"
-        raise InvalidField(message, field=field, remedy="pass dict(pairs), or dict(enumerate(items)) to number them")
+        remedy = "pass dict(pairs), or dict(enumerate(items)) to number them"
+        if hasattr(content, "adj"):  # a graph of networkx
+            remedy = 'pass graph.nodes for its attributes, or {node: {"links": list(graph[node])} for node in graph}'
+        raise InvalidField(message, field=field, remedy=remedy)
     rows: dict[str, bytes] = {}
     for given_key, row in pairs:
         key = to_builtin(given_key)
@@ -100,7 +103,7 @@ def _encode_given_row(row: Any, place: str) -> bytes:
     try:
         data = encode_row("row", to_builtin(row))
     except (TypeError, ValueError, MalformedEncoding) as error:
-        remedy = "convert it to data that a rule could store, such as sorted(...) of a set or str(...) of a dict's key"
+        remedy = "use data that a rule can store: None for a missing number, sorted(...) of a set, str(...) of a key"
         raise InvalidField(str(error), field=place, remedy=remedy) from error
     if len(data) > MAX_ROW_BYTES:
         message = f"has {len(data)} bytes, but a row has at most {MAX_ROW_BYTES}"

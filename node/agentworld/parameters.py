@@ -188,7 +188,8 @@ def _convert_value(
     expected = meaning(schema) if schema else " or ".join(words)
     # Text with several readings is shown as it was typed, not as the result of one guess.
     shown = str(value) if len(readings) > 1 else repr(_to_literal(readings[0], field))
-    raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field)
+    remedy = "to sweep an array in batch_run, pass array.tolist()" if getattr(value, "ndim", 0) else ""
+    raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field, remedy=remedy)
 
 
 def _has_type(value: object, default: object, types: Sequence[type]) -> bool:
@@ -240,5 +241,5 @@ def _to_literal(value: Any, field: str) -> Any:
         return {_to_literal(key, field): _to_literal(item, field) for key, item in value.items()}
     if value is None or type(value) in (bool, int, str, bytes) or (type(value) is float and math.isfinite(value)):
         return value
-    remedy = "use numbers, strings, bytes, True, False or None, or lists and dicts of them"
+    remedy = "use finite numbers, strings, bytes, True, False or None, or lists and dicts of them"
     raise InvalidField(f"cannot be {repr(value)[:80]}", field=field, remedy=remedy)

@@ -9,6 +9,7 @@ from collections import OrderedDict
 from pathlib import Path
 from types import MappingProxyType
 
+import networkx as nx
 import numpy as np
 import pandas as pd
 import pytest
@@ -109,7 +110,8 @@ def test_the_data_of_other_libraries_is_converted(virus, table):
         ({"virus.nodes": {3: {"links": {1}}}}, r"\[3\].*links: a value of type set.*sorted"),
         ({"virus.nodes": {3: {"weights": {1: 2}}}}, r"\[3\].*weights: .*keys of type str.*str\(\.\.\.\)"),
         ({"virus.nodes": {3: {"weights": {(1, 2): 3}}}}, r"\[3\].*weights: .*keys of type str, not tuple"),
-        ({"virus.nodes": {3: [float("nan")]}}, r"\[3\].*0: "),
+        ({"virus.nodes": {3: [float("nan")]}}, r"\[3\].*0: .*None for a missing number"),
+        ({"virus.nodes": nx.path_graph(2)}, "not a Graph.*graph.nodes"),
         ({"virus.nodes": {3: json.loads("[" * 16 + "1" + "]" * 16)}}, r"\[3\].*nested 16 deep"),
         ({"virus.nodes": {3: list(range(2_000))}}, r"\[3\].*at most 4096.*split it"),
     ],
