@@ -1869,7 +1869,7 @@ spec:
                             memory: 256Mi
                           limits:
                             cpu: '1'
-                            memory: 1Gi
+                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32
@@ -3233,7 +3233,7 @@ spec:
                             memory: 256Mi
                           limits:
                             cpu: '1'
-                            memory: 1Gi
+                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32

@@ -43,6 +43,14 @@ PARSER_DEFAULTS = (
 )
 """Defaults that the API server no longer stores. Every operator applies the same ones when it parses a manifest."""
 
+FOLLOWER_MEMORY = tuple(
+    f"world.spec.{followers}.template.resources: default was "
+    "{'requests': {'cpu': '100m', 'memory': '256Mi'}, 'limits': {'cpu': '1', 'memory': '1Gi'}}, is "
+    "{'requests': {'cpu': '100m', 'memory': '256Mi'}, 'limits': {'cpu': '1', 'memory': '2Gi'}}"
+    for followers in ("gateway", "observers")
+)
+"""The default memory limit of gateways and observers, which was too low for the default state size and mempool."""
+
 STATUS_DEFAULT = "status: default was None, is {'observedGeneration': 0}"
 """The default that makes deployment tools wait for a new resource. Manifests have no status, so it changes none."""
 
@@ -85,9 +93,8 @@ def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Pa
         for old in before["spec"]["versions"]:
             new = next(item for item in now["spec"]["versions"] if item["name"] == old["name"])
             found = breaks(old["schema"]["openAPIV3Schema"], new["schema"]["openAPIV3Schema"], kind)
-            broken = [
-                line for line in found if not line.startswith((*accepted, *PARSER_DEFAULTS, f"{kind}.{STATUS_DEFAULT}"))
-            ]
+            known = (*accepted, *PARSER_DEFAULTS, *FOLLOWER_MEMORY, f"{kind}.{STATUS_DEFAULT}")
+            broken = [line for line in found if not line.startswith(known)]
             assert not broken, "\n".join(broken)
 
 

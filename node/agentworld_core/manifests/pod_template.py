@@ -90,8 +90,8 @@ class ImageSpec:
         return f"{repository}:{tag or 'latest'}"
 
 
-def _default_resources(cpu_limit: str) -> dict[str, Any]:
-    return {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": cpu_limit, "memory": "1Gi"}}
+def _default_resources(cpu_limit: str, memory_limit: str) -> dict[str, Any]:
+    return {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": cpu_limit, "memory": memory_limit}}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,7 +109,7 @@ class PodTemplate:
 
     #: Resource requests and limits of the validator's container.
     resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
-        default_factory=lambda: _default_resources("2")
+        default_factory=lambda: _default_resources("2", "1Gi")
     )
     #: Additional environment variables for the node's container, such as HTTPS_PROXY.
     env: Annotated[tuple[Mapping[str, Any], ...], items(passthrough(EnvVar), 32, unique_by=["name"])] = ()
@@ -153,9 +153,10 @@ class PodTemplate:
 class FollowerTemplate(PodTemplate):
     """The pod template of gateways and observers. The default CPU limit is one core, to fit small namespaces."""
 
-    #: Resource requests and limits of the node's container.
+    #: Resource requests and limits of the node's container. The default memory limit of 2Gi fits a full state, a full
+    #: mempool and the maximum number of clients, if the World has the default limits.
     resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
-        default_factory=lambda: _default_resources("1")
+        default_factory=lambda: _default_resources("1", "2Gi")
     )
 
 

@@ -6,6 +6,7 @@ keep no persistent data and run in Deployments. ``pod_base`` adds the parts that
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -218,13 +219,17 @@ def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
     return _hash(topology, image, validator.spec, config, validator.metadata)
 
 
-def follower_hash(topology: Topology, kind: str, image: Image) -> str:
+def follower_hash(topology: Topology, kind: str, image: Image, *, resources: Mapping[str, Any] | None = None) -> str:
     """Return the hash that tells whether the pods of the gateways or observers (``kind``) are outdated.
 
-    It covers the image, the pod template, the nodes' configuration and restart requests.
+    It covers the image, the pod template, the nodes' configuration and restart requests. ``resources`` replaces those
+    of the template.
     """
+    template = follower_spec(topology.world, kind).template
+    if resources is not None:
+        template = dataclasses.replace(template, resources=resources)
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
-    return _hash(topology, image, follower_spec(topology.world, kind).template, "".join(configs))
+    return _hash(topology, image, template, "".join(configs))
 
 
 def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, *other_metadata: Metadata) -> str:

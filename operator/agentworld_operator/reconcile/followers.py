@@ -24,6 +24,9 @@ from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MOUNTS_REVISION, TEMPLATE_HASH, Object, annotation, name_of
 
+FORMER_DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": "1", "memory": "1Gi"}}
+"""The default resources of gateways and observers up to release 0.2.0."""
+
 
 class TemplateChange(enum.Enum):
     """Whether a reconcile has applied or postponed a new pod template for a gateway or observer Deployment."""
@@ -74,14 +77,13 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
 
     live_template = live["spec"]["template"]
     image_differs = image_of(live_template) != image_of(desired["spec"]["template"])
-    # If the current spec with the old default image gives the old hash, the World has not been edited.
-    hash_with_live_image = follower_hash(scope.topology, kind, Image(reference=image_of(live_template)))
+    unedited_hashes = _list_unedited_hashes(scope, kind, Image(reference=image_of(live_template)))
     if not live_hash:
         # Older operators stored no hash and applied every edit immediately, so only the image can be pending.
         if not image_differs:
             return desired, TemplateChange.NONE
-        live_hash = hash_with_live_image
-    if live_hash.partition(".")[0] != hash_with_live_image:
+        live_hash = unedited_hashes[0]
+    if live_hash.partition(".")[0] not in unedited_hashes:
         deferred, is_due = TemplateChange.EDIT_DEFERRED, True
     elif image_differs:
         # A Deployment that is already rolling, perhaps to an image that does not exist, needs no turn.
@@ -97,6 +99,19 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     desired["spec"]["template"] = live_template
     desired["metadata"]["annotations"][TEMPLATE_HASH] = live_hash
     return desired, deferred
+
+
+def _list_unedited_hashes(scope: WorldScope, kind: str, live_image: Image) -> list[str]:
+    """Return the hashes that a Deployment with this image can have if the World has not been edited since.
+
+    A World without ``resources`` may still run with the former default. If that counted as an edit, an upgrade of the
+    operator would replace the gateways of all Worlds at once. They get the new default with their next rollout instead.
+    """
+    hashes = [follower_hash(scope.topology, kind, live_image)]
+    followers = scope.snapshot.raw_world.get("spec", {}).get("gateway" if kind == "gateway" else "observers") or {}
+    if "resources" not in (followers.get("template") or {}):
+        hashes.append(follower_hash(scope.topology, kind, live_image, resources=FORMER_DEFAULT_RESOURCES))
+    return hashes
 
 
 def _lacks_certificate(scope: WorldScope) -> bool:

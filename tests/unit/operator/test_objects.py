@@ -25,6 +25,7 @@ from agentworld_operator.plan.pods import (
     volume_claim,
 )
 from agentworld_operator.plan.sinks import plan_sinks
+from agentworld_operator.reconcile.followers import FORMER_DEFAULT_RESOURCES
 from agentworld_operator.resources.objects import labels, selector
 from tests.unit.core.manifests.samples import validator, world
 
@@ -271,10 +272,11 @@ def test_gateways_and_observers_are_safe_to_evict_but_validators_are_not() -> No
     assert follower_deployment(kept, "gateway", IMAGE)["spec"]["template"]["metadata"]["annotations"][name] == "false"
 
 
-def test_default_gateway_limits_are_one_cpu_and_1gi_per_container() -> None:
-    spec = follower_deployment(topology(), "gateway", IMAGE)["spec"]["template"]["spec"]
+@pytest.mark.parametrize("kind", ["gateway", "observer"])
+def test_default_follower_limits_are_one_cpu_and_2gi_per_container(kind: str) -> None:
+    spec = follower_deployment(topology(), kind, IMAGE)["spec"]["template"]["spec"]
     for container in (*spec["initContainers"], *spec["containers"]):
-        assert container["resources"]["limits"] == {"cpu": "1", "memory": "1Gi"}
+        assert container["resources"]["limits"] == {"cpu": "1", "memory": "2Gi"}
 
 
 def test_template_hash_changes_with_image_and_config_but_not_with_replicas() -> None:
@@ -336,7 +338,8 @@ def test_validator_template_hash_is_unchanged_since_the_release(
 )
 def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
     """``released`` is the hash that the first operator with automatic rollouts wrote on Deployments."""
-    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
+    resources = None if "template" in spec.get("gateway", {}) else FORMER_DEFAULT_RESOURCES
+    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE, resources=resources) == released
 
 
 def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:

@@ -1876,7 +1876,7 @@ spec:
                             memory: 256Mi
                           limits:
                             cpu: '1'
-                            memory: 1Gi
+                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32
@@ -3240,7 +3240,7 @@ spec:
                             memory: 256Mi
                           limits:
                             cpu: '1'
-                            memory: 1Gi
+                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32
