@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Collection, Iterator
 from enum import Enum
 from importlib import import_module
 from typing import Any
@@ -14,7 +15,7 @@ import typer
 
 from agentworld_node.cli.app import EXIT_CODES, app
 from agentworld_node.cli.kubectl.commands import plugin
-from agentworld_node.cli.registry import ALIASES, MODULES, SECTIONS
+from agentworld_node.cli.registry import ALIASES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES, UNLISTED
 from reference.markdown import table
 
 _INTRODUCTION = """\
@@ -28,9 +29,8 @@ agent-world has two command-line programs:
   that you can reach through a gateway.
 - [`kubectl agentworld`](#kubectl-agentworld) is a kubectl plugin that manages the Worlds in a cluster.
 
-Run any command with `-h` or `--help` to see the same information in your terminal. Commands print text by default, and
-all except `agentworld node` accept `--output json` for scripts. To enable tab completion in your shell, run
-`agentworld --install-completion`.
+Run any command with `-h` or `--help` to see the same information in your terminal. To enable tab completion in your
+shell, run `agentworld --install-completion`.
 """
 
 _EXIT_CODE_NOTE = "After exit code 3, the outcome may be unknown: a submitted action can still be committed.\n"
@@ -68,6 +68,10 @@ ENVIRONMENT = {
 """The environment variables that users can set, with their descriptions."""
 
 _DEFAULT_PREFIX = " Default: "
+_MIN_COMMON_USES = 8
+"""An option is described only once if this many commands have it with the same default and help."""
+
+Row = tuple[str, str, str]
 
 # Matches a code span, a flag, or a character that Markdown would otherwise interpret.
 _MARKUP = re.compile(r"(`[^`]*`)|((?<![\w-])--?[a-z][a-z-]*)|([*<\[$]|(?<!\w)_|_(?!\w))")
@@ -77,6 +81,10 @@ def page() -> str:
     """Return the whole page as Markdown."""
     aliases = ((f"`{path}`", f"`{path.rpartition(' ')[0]} {alias}`") for path, alias in ALIASES.items())
     variables = ((", ".join(f"`{name}`" for name in names.split(", ")), text) for names, text in ENVIRONMENT.items())
+    root, plugin_root = load_programs()
+    commands = [item for program in (root, plugin_root) for _, item in walk("", program)]
+    uses = Counter(_row(option) for item in commands for option in _options_of(item))
+    common = [row for row, count in uses.most_common() if count >= _MIN_COMMON_USES]
     blocks = [
         _INTRODUCTION,
         "## Exit codes\n",
@@ -87,63 +95,88 @@ def page() -> str:
         "## Aliases\n",
         _ALIAS_NOTE,
         table(("Name", "Also available as"), aliases),
-        *_main_program(),
-        *_plugin(),
+        "## Common options\n",
+        "The section of each command names the common options that it accepts.\n",
+        table(("Option", "Default", "Description"), common),
+        *_main_program(root, common),
+        *_command("kubectl agentworld", plugin_root, common, level=2),
     ]
     return "\n".join(blocks)
 
 
-def _main_program() -> Iterator[str]:
-    """Yield the overview of ``agentworld`` and its commands, in the order of ``agentworld --help``."""
-    for module in MODULES.values():
-        import_module(module)
-    root = typer.main.get_group(app)
-    yield "## agentworld\n"
-    yield _prose(root.help or "")
-    yield _parameter_table("Option", root.params)
-    for title, section in SECTIONS.items():
-        yield table((title, "Description"), ((_link("agentworld", name), text) for name, text in section.items()))
-    for section in SECTIONS.values():
-        for name in section:
-            yield from _command(f"agentworld {name}", root.commands[name], level=3)
-
-
-def _plugin() -> Iterator[str]:
-    return _command("kubectl agentworld", typer.main.get_group(plugin), level=2)
-
-
-def _command(path: str, command: Any, *, level: int) -> Iterator[str]:
-    """Yield the section of a command, followed by the sections of its subcommands.
+def load_programs() -> tuple[Any, Any]:
+    """Return the root commands of ``agentworld`` and ``kubectl agentworld``, with all their subcommands.
 
     The types of commands and parameters are in click or in a private module of typer, depending on its version.
     """
+    for module in MODULES.values():
+        import_module(module)
+    return typer.main.get_group(app), typer.main.get_group(plugin)
+
+
+def walk(path: str, command: Any) -> Iterator[tuple[str, Any]]:
+    """Yield a command and all its subcommands except aliases, each with its full name."""
+    yield path, command
+    for name, item in getattr(command, "commands", {}).items():
+        if not item.hidden:
+            yield from walk(f"{path} {name}", item)
+
+
+def _main_program(root: Any, common: Collection[Row]) -> Iterator[str]:
+    """Yield the overview of ``agentworld`` and its commands, in the order of ``agentworld --help``."""
+    yield "## agentworld\n"
+    yield _prose(root.help or "")
+    yield _parameter_table("Option", root.params)
+    for title, section in (SECTIONS | MORE_SECTIONS | {"Other": UNLISTED}).items():
+        rows = ((_link("agentworld", name), _escape(text)) for name, text in section.items())
+        yield table((title, "Description"), rows)
+    for name in SUMMARIES:
+        yield from _command(f"agentworld {name}", root.commands[name], common, level=3)
+
+
+def _command(path: str, command: Any, common: Collection[Row], *, level: int) -> Iterator[str]:
+    """Yield the section of a command, followed by the sections of its subcommands."""
     yield f"{'#' * level} {path}\n"
     yield _prose(command.help)
     if subcommands := {name: item for name, item in getattr(command, "commands", {}).items() if not item.hidden}:
         rows = ((_link(path, name), _escape(item.help.partition("\n\n")[0])) for name, item in subcommands.items())
         yield table(("Command", "Description"), rows)
         for name, item in subcommands.items():
-            yield from _command(f"{path} {name}", item, level=level + 1)
+            yield from _command(f"{path} {name}", item, common, level=level + 1)
         return
     arguments = [param for param in command.params if param.param_type_name == "argument"]
-    options = [param for param in command.params if param.param_type_name == "option" and not param.hidden]
     usage = [path, "[OPTIONS]", *(item.metavar if item.required else f"[{item.metavar}]" for item in arguments)]
     yield f"```text\n{' '.join(usage)}\n```\n"
     if arguments:
         yield _parameter_table("Argument", arguments)
-    yield _parameter_table("Option", options)
+    if own := [option for option in _options_of(command) if _row(option) not in common]:
+        yield _parameter_table("Option", own)
+    if names := [f"`{_long_names(option)[0]}`" for option in _options_of(command) if option not in own]:
+        yield f"[Common options](#common-options): {', '.join(names)}.\n"
     if command.epilog:
         # The examples contain placeholders, so they are not marked as shell code that can be run.
         yield f"Examples:\n\n```text\n{command.epilog}\n```\n"
 
 
+def _options_of(command: Any) -> list[Any]:
+    return [param for param in command.params if param.param_type_name == "option" and not param.hidden]
+
+
 def _parameter_table(kind: str, params: list[Any]) -> str:
-    return table((kind, "Default", "Description"), ((_name(item), _default(item), _describe(item)) for item in params))
+    return table((kind, "Default", "Description"), map(_row, params))
+
+
+def _row(param: Any) -> Row:
+    return _name(param), _default(param), _describe(param)
+
+
+def _long_names(param: Any) -> list[str]:
+    return [name for name in param.opts if name.startswith("--")]
 
 
 def _legacy_names(param: Any) -> list[str]:
     """Return the long names of an option other than the first, which help does not list."""
-    return [name for name in param.opts if name.startswith("--")][1:]
+    return _long_names(param)[1:]
 
 
 def _name(param: Any) -> str:

@@ -62,8 +62,12 @@ def _main(name: str) -> None:
         if try_run_node_directly(sys.argv[1:]):
             return
     from agentworld_node.cli.app import main as run
+    from agentworld_node.cli.error_handler import guarded
+    from agentworld_node.cli.stored_help import find_help
 
-    if name == "agentworld":
+    if (help_text := find_help(name, sys.argv[1:])) is not None:
+        guarded(lambda: sys.stdout.write(f"{help_text}\n"))
+    elif name == "agentworld":
         run()
     else:
         from agentworld_node.cli.kubectl.commands import plugin

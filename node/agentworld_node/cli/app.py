@@ -33,8 +33,9 @@ from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.local_worlds import explain_unreachable
 from agentworld_node.cli.options import OutputOption
-from agentworld_node.cli.registry import ALIASES, GUESSES, MODULES, SECTIONS
+from agentworld_node.cli.registry import ALIASES, GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_node.cli.release import checked_version, print_version
+from agentworld_node.cli.stored_help import CONTEXT_SETTINGS
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 
@@ -46,14 +47,6 @@ EXIT_CODES = {
     NOT_VERIFIED: "verification failed",
     INTERRUPTED: "interrupted",
 }
-
-_EPILOG = (
-    "Run `agentworld COMMAND --help` for the options of a command.\n\n"
-    f"Exit codes: {', '.join(f'{code} {meaning}' for code, meaning in EXIT_CODES.items())}.\n\n"
-    "Set AGENTWORLD_GATEWAY to change the default of --gateway, and AGENTWORLD_DEBUG=1 to show tracebacks.\n\n"
-    "For a world with access control, set AGENTWORLD_TOKEN, or AGENTWORLD_TOKEN_FILE to a file that holds the token."
-    " For a certificate from a private CA, set AGENTWORLD_CA_FILE."
-)
 
 
 class Command(TyperCommand):
@@ -130,9 +123,7 @@ class LazyGroup(Group):
     """
 
     def __init__(self, *, commands: Any = None, **settings: Any):
-        stubs = {
-            name: TyperCommand(name, help=summary) for section in SECTIONS.values() for name, summary in section.items()
-        }
+        stubs = {name: TyperCommand(name, help=summary) for name, summary in SUMMARIES.items()}
         super().__init__(commands={**stubs, **(commands or {})}, **settings)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
@@ -148,22 +139,26 @@ class LazyGroup(Group):
             self.commands[name] = typer.main.get_group(app).commands[name]
         return super().resolve_command(ctx, args)
 
-    def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002 - the list is always the same
-        """Write the list of commands, grouped by the sections of the registry."""
-        width = max(map(len, MODULES))
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Write a help that describes the commands that most users need, and only names the others."""
+        formatter.write_usage(ctx.command_path, "COMMAND [OPTIONS]")
+        formatter.write(f"\n{self.help}\nStart with: agentworld dev rules.py\n")
+        width = max(len(name) for section in SECTIONS.values() for name in section)
         for title, section in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), summary) for name, summary in section.items()])
+        with formatter.section("More commands (agentworld COMMAND --help)"):
+            formatter.write_dl([(title.ljust(width), ", ".join(names)) for title, names in MORE_SECTIONS.items()])
+        formatter.write("\nOn Kubernetes, use kubectl agentworld.\n")
 
 
 app = typer.Typer(
     name="agentworld",
     cls=LazyGroup,
-    epilog=_EPILOG,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # rich is slow to import, and its boxes get in the way of copying text.
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
+    context_settings=CONTEXT_SETTINGS,
 )
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -290,7 +285,7 @@ def root(
         bool, typer.Option("--version", is_eager=True, callback=_show_version, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Run, interact with and verify deterministic multi-agent simulations."""
+    """Run, play and verify deterministic multi-agent worlds."""
 
 
 def _print_failure(error: AgentWorldError, output: Output) -> None:

@@ -9,66 +9,82 @@ from __future__ import annotations
 import keyword
 
 SECTIONS: dict[str, dict[str, str]] = {
-    "Run a world on this machine": {
-        "up": "Create or resume a world",
-        "status": "Show the status of a world and its nodes",
-        "list": "List the worlds on this machine",
-        "init": "Create world.yaml with the manifests of a minimal world",
-        "apply": "Apply manifests to a running world",
-        "time": "Pause, step, resume or speed up a world",
-        "share": "Share a world through links for viewing and playing",
-        "down": "Stop a world and keep its data",
-        "restore": "Restore a world from its bucket",
-        "fork": "Create a new world from any height of another world",
-        "reset": "Delete the blocks and keys of a world, to start over",
+    "Develop": {
+        "dev": "Run rules in a local world, and reload them on every save",
+        "submit": "Submit an action",
+        "inspect": "Show the state, rows, an agent or a block",
+        "follow": "Print events as they occur",
+        "events": "Export past events as CSV or JSON",
+        "time": "Pause, step or speed up a world",
+        "share": "Invite other people by link",
+        "mcp": "Let a language model act as an agent",
     },
-    "Run a world with other parties": {
+    "Run a world on this machine": {
+        "init": "Write world.yaml",
+        "up": "Start or resume a world",
+        "apply": "Apply a changed world.yaml",
+        "status": "Show the nodes, keys and problems of a world",
+        "list": "List the worlds on this machine",
+        "down": "Stop a world, and keep its data",
+    },
+    "Check and compare": {
+        "verify": "Check every signature, and replay every block with --replay",
+        "export": "Save a world's history as an archive",
+        "fork": "Continue a world as a new one",
+        "compare": "Find where two worlds diverge",
+    },
+    "Change a running world": {
+        "module": "Build, publish and roll back rules",
+        "proposal": "Approve and apply a change",
+    },
+}
+"""The commands that the help describes."""
+
+MORE_SECTIONS: dict[str, dict[str, str]] = {
+    "Clients": {
+        "keys": "Generate, show, replace and list keys",
+        "types": "Generate Python or TypeScript types for actions and events",
+        "show": "View an archive in the web UI",
+        "transcripts": "Verify the transcripts of LLM agents against the ledger",
+    },
+    "Audit": {
+        "diff": "Show how the state changed between two heights",
+        "directory": "Show, verify and restore the membership directory",
+        "audit": "Follow, export and verify a node's audit log",
+        "evidence": "List and verify proofs that a validator voted twice",
+        "observe": "Follow a remote world with a local read-only node",
+    },
+    "Parties": {
         "card": "Create your party's keys and its public identity card",
         "bootstrap": "Create a shared world from the cards of its parties",
         "invite": "Print the invitation to a shared world",
         "join": "Join a shared world by invitation, and run your nodes",
-    },
-    "Act in a world": {
-        "keys": "Generate, show, replace and list keys",
-        "submit": "Sign and submit actions",
-        "head": "Show the latest block",
-        "follow": "Stream blocks and their events",
-        "events": "Print past events as CSV or JSON",
-        "types": "Generate Python or TypeScript types for actions and events",
-        "mcp": "Run a Model Context Protocol (MCP) server for LLM agents",
-    },
-    "Audit a world": {
-        "observe": "Follow a remote world with a local read-only node",
-        "show": "View an archive in the web UI",
-        "verify": "Verify or replay a world, trusting only its genesis",
-        "inspect": "Show a block, state value or receipt, with its proof",
-        "diff": "Show how the state changed between two heights",
-        "compare": "Find where two copies or forks of a world diverge",
-        "export": "Export a world to an archive",
-        "import": "Create a node's data directory from an archive",
-        "directory": "Show, verify and restore the membership directory",
-        "audit": "Follow, export and verify a node's audit log",
-        "evidence": "List and verify proofs that a validator voted twice",
-        "transcripts": "Verify the transcripts of LLM agents against the ledger",
-        "revocations": "Check that all validators agree on the revoked keys",
-    },
-    "Change rules and membership": {
-        "dev": "Develop rules, reloading them on every save",
-        "module": "Build, test, publish and list modules",
-        "proposal": "Propose, approve and apply changes",
         "governance": "Prepare and sign membership changes and key revocations",
         "effect": "List and settle the external effects that modules request",
     },
-    "Operate nodes": {
-        "node": "Run a single node",
+    "Operate": {
+        "restore": "Restore a world from its bucket",
+        "import": "Create a node's data directory from an archive",
+        "reset": "Delete the blocks and keys of a world, to start over",
+        "store": "Check, repair, copy and clean up a node's data directory",
         "network": "Show peers, locate content and diagnose connectivity",
         "consensus": "Show the state of the current consensus round",
         "leader": "Transfer leadership to another validator",
+        "revocations": "Check that all validators agree on the revoked keys",
         "alerts": "Check alert delivery, and send a test alert",
         "dead-letters": "List, replay and delete undelivered alerts",
-        "store": "Check, repair, copy and clean up a node's data directory",
-        "version": "Print the version",
+        "node": "Run a single node",
     },
+}
+"""The commands that the help only names. The reference and shell completion show their summaries."""
+
+UNLISTED = {"head": "Show the latest block", "version": "Print the version"}
+"""The commands that the help leaves out, because ``status`` and ``--version`` give the same answers."""
+
+SUMMARIES = {
+    name: summary
+    for section in (*SECTIONS.values(), *MORE_SECTIONS.values(), UNLISTED)
+    for name, summary in section.items()
 }
 
 ALIASES = {
@@ -108,6 +124,6 @@ def _module_name(command: str) -> str:
     return f"agentworld_node.cli.commands.{name}"
 
 
-MODULES = {command: _module_name(command) for section in SECTIONS.values() for command in section}
+MODULES = {command: _module_name(command) for command in SUMMARIES}
 """The module of each top-level command, by its name or alias."""
 MODULES |= {alias: MODULES[name] for name in MODULES if (alias := ALIASES.get(f"agentworld {name}"))}

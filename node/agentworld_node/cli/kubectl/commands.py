@@ -52,6 +52,7 @@ from agentworld_node.cli.options import (
     RestoreHeight,
 )
 from agentworld_node.cli.output import errors
+from agentworld_node.cli.stored_help import CONTEXT_SETTINGS
 from agentworld_node.cli.tickets import Players, parse_players
 from agentworld_node.cli.world_view import print_world
 
@@ -66,7 +67,7 @@ plugin = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
+    context_settings=CONTEXT_SETTINGS,
 )
 
 Name = Annotated[

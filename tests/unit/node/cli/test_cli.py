@@ -466,14 +466,6 @@ class TestReadCommands:
     def test_version_help_and_usage_errors_are_printed(self) -> None:
         assert invoke("version").stdout.startswith("agentworld ")
         assert set(lines(invoke("version", "-o", "json"))[0]) == {"version"}
-        text = invoke("--help").stdout
-        for command in ("submit", "head", "follow", "verify", "diff", "export", "import", "keys", "status", "node"):
-            assert command in text
-            assert invoke(command, "--help").exit_code == 0
-        for command in ("inspect", "version"):
-            assert command in text
-            assert invoke(command, "--help").exit_code == 0
-        assert "Exit codes" in text
         assert "[KIND [PAYLOAD]…]\n" in invoke("submit", "--help").stdout
         shown = invoke("store", "repair", "--help").stdout
         assert "--node-data DIR" in shown

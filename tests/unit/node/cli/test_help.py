@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -12,23 +11,15 @@ import typer
 from typer.testing import CliRunner
 
 from agentworld_node.cli.app import app
-from agentworld_node.cli.kubectl.commands import plugin
+from agentworld_node.cli.registry import SUMMARIES, UNLISTED
+from agentworld_node.cli.stored_help import find_help
 from reference import cli
-
-
-def walk(path: str, command: Any) -> Iterator[tuple[str, Any]]:
-    """Yield a command and all its documented subcommands, each with its full name."""
-    yield path, command
-    for name, item in getattr(command, "commands", {}).items():
-        if not item.hidden:
-            yield from walk(f"{path} {name}", item)
 
 
 @pytest.fixture
 def commands() -> dict[str, Any]:
-    return dict(
-        [*walk("agentworld", typer.main.get_group(app)), *walk("kubectl agentworld", typer.main.get_group(plugin))]
-    )
+    root, plugin_root = cli.load_programs()
+    return dict([*cli.walk("agentworld", root), *cli.walk("kubectl agentworld", plugin_root)])
 
 
 def test_every_command_and_parameter_has_help(commands: dict[str, Any]) -> None:
@@ -36,6 +27,27 @@ def test_every_command_and_parameter_has_help(commands: dict[str, Any]) -> None:
         summary = command.help.partition("\n\n")[0]
         assert (summary.endswith("."), "\n" in summary) == (True, False), path
         assert [param.name for param in command.params if not param.help] == [], path
+
+
+def test_top_level_help_starts_with_dev_and_names_all_commands_but_the_duplicates() -> None:
+    text = CliRunner().invoke(app, ["--help"]).stdout
+    assert re.search(r"^  (\S+)", text, re.MULTILINE)[1] == "dev"
+    assert SUMMARIES.keys() - set(re.findall(r"[\w-]+", text)) == UNLISTED.keys()
+
+
+@pytest.mark.parametrize("columns", [60, 200])
+def test_stored_help_equals_the_help_of_each_command(commands: dict[str, Any], columns: int, monkeypatch) -> None:
+    monkeypatch.setenv("COLUMNS", str(columns))
+    for path, command in commands.items():
+        program, _, words = path.partition("agentworld")
+        program += "agentworld"
+        context = typer.Context(command, info_name=path, **commands[program].context_settings)
+        assert find_help(program, [*words.split(), "--help"]) == command.get_help(context), "run hack/generate-docs"
+
+
+@pytest.mark.parametrize("words", [[], ["dev"], ["dev", "lake.py", "--help"], ["found", "-h"], ["nothing", "-h"]])
+def test_any_other_command_line_is_left_to_the_parser(words: list[str]) -> None:
+    assert find_help("agentworld", words) is None
 
 
 def test_every_example_is_accepted_by_its_command(commands: dict[str, Any]) -> None:
@@ -61,7 +73,7 @@ def test_reference_has_a_section_for_every_command_and_no_broken_link(commands: 
     page = cli.page()
     headings = re.findall(r"^#+ (.*)", page, re.MULTILINE)
     assert set(commands) <= set(headings)
-    assert set(re.findall(r"\]\(#(.*?)\)", page)) <= {heading.replace(" ", "-") for heading in headings}
+    assert set(re.findall(r"\]\(#(.*?)\)", page)) <= {heading.lower().replace(" ", "-") for heading in headings}
 
 
 def test_reference_does_not_depend_on_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -53,7 +54,7 @@ def test_alias_runs_the_same_function_with_the_same_parameters(path: str) -> Non
 @pytest.mark.parametrize("path", COMMAND_ALIASES)
 def test_help_lists_only_the_current_name_and_mentions_the_alias(path: str) -> None:
     program, parents, name = split_path(path)
-    listed = [line.split()[0] for line in help_of(program, *parents).splitlines() if line.startswith("  ")]
+    listed = re.findall(r"(?:^  |  (?=[\w-]+,)|, )([\w-]+)(?=,|  |$)", help_of(program, *parents), re.MULTILINE)
     assert name in listed
     assert ALIASES[path] not in listed
     for word in (name, ALIASES[path]):

@@ -36,7 +36,9 @@ def python(*words: str, cwd: Path | None = None, **variables: str) -> subprocess
     return subprocess.run(command, check=False, capture_output=True, text=True, timeout=240, env=environment, cwd=cwd)
 
 
-@pytest.mark.parametrize("words", few_of([("--help",), ("version",), ("--version",)]))
+@pytest.mark.parametrize(
+    "words", few_of([("dev", "--help"), ("module", "build", "-h"), ("--help",), ("version",), ("--version",)])
+)
 def test_help_and_version_import_no_heavy_dependencies(words: tuple[str, ...]) -> None:
     result = python("-c", SHOW_IMPORTS, *words)
     assert (result.returncode, result.stderr.strip()) == (0, "imported:")
@@ -120,7 +122,7 @@ def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
     groups = [str(group.name) for group in app.registered_groups]
     commands = [str(command.name or getattr(command.callback, "__name__", "")) for command in app.registered_commands]
     assert sorted([*groups, *commands]) == sorted(MODULES)
-    assert "publish" in python("-m", "agentworld_node", "module", "--help").stdout
+    assert "publish" in python("-m", "agentworld_node", "module").stderr
 
 
 @pytest.mark.parametrize(("module", "extra"), [("agentworld_node", "node"), ("agentworld_operator", "operator")])
@@ -162,7 +164,7 @@ atexit.register(os.abort)
 sys.argv = ["agentworld", *sys.argv[1:]]
 main()
 """
-    result = python("-c", aborting, "node", "--help")
+    result = python("-c", aborting, "node", "--config", "node.json", "--help")
     assert (result.returncode, "Usage" in result.stdout) == (0, True)
     assert python("-c", aborting, "node", "--config", "nowhere").returncode == 1
 
@@ -181,6 +183,7 @@ def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) 
     [
         ("--version >&-", 0),
         pytest.param("--version >/dev/full", 1, marks=needs_linux("/dev/full")),
+        pytest.param("dev --help >/dev/full", 1, marks=needs_linux("/dev/full")),
         pytest.param("version >/dev/full", 1, marks=needs_linux("/dev/full")),
         pytest.param("list -o json >/dev/full", 1, marks=[needs_linux("/dev/full"), pytest.mark.slow]),
         pytest.param("list >&- 2>&-", 0, marks=pytest.mark.slow),
