@@ -1,4 +1,7 @@
-"""The default keys of agents: derived from a seed file, or else stored in one file per agent and world."""
+"""The default keys of agents: derived from a seed file, or else stored in one file per agent and world.
+
+The world is not an input of the derivation from a seed, so the derived keys also work in forks.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Show a recorded world in the browser, by feeding its blocks to a temporary node that has no peers.
 
 The blocks come from an archive file, or through a pipe from a program that calls ``World.show``.
+
+Because a node serves them, the web UI has only one server implementation. The node runs in a separate process, so a run
+never waits for a viewer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Read and write the entries of an archive file.
 
 An archive is a tar file in a canonical form: its entries have exactly one valid order, and each has a size limit.
+
+Identical worlds therefore have archives with identical hashes. The file is not compressed, because a compressor's
+output depends on its version. Never use the name of an entry as a file system path.
 """
 
 from __future__ import annotations

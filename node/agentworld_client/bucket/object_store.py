@@ -1,4 +1,7 @@
-"""Access a world's objects in an S3-compatible bucket, and translate the store's errors into advice."""
+"""Access a world's objects in an S3-compatible bucket, and translate the store's errors into advice.
+
+Never show an error of the store verbatim, because some contain the access key ID.
+"""
 
 from __future__ import annotations
 

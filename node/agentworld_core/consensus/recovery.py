@@ -9,6 +9,9 @@ start, and signs nothing until it has enough reports:
   that it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
 
 "Vote recovery" in docs/reference/consensus-protocol.md states the guarantee and its assumptions.
+
+The wait for an unreachable member has no timeout, because that member may hold the only copy of a lost vote. Always
+abstaining for one height is no alternative: it would stop every world that needs this validator for its quorum.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A faulty validator can sign any number of messages, so every collection here is bounded per validator. A flood from one
 validator evicts only that validator's own messages.
+
+Votes that arrive after a quorum must not be skipped, because they can be the evidence of equivocation.
 """
 
 from __future__ import annotations

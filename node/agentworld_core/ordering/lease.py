@@ -62,7 +62,8 @@ class LeaseTimings:
         """The time from a successful renewal to the next one.
 
         It is two retry periods if three more then remain until the renew deadline, and otherwise one. A longer interval
-        does not delay a failover, because the other nodes count from the last renewal.
+        does not delay a failover, because the other nodes count from the last renewal. It does shorten the outage of
+        the store that a holder always survives: with the defaults, from 8 to 6 seconds.
         """
         if self.renew_deadline_ms >= 5 * self.retry_period_ms:
             return 2 * self.retry_period_ms

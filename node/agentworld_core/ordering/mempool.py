@@ -17,6 +17,8 @@ by sending more. The last part of each limit is reserved for senders that have f
 Taking a batch removes nothing. An action is removed when it is committed, when the state shows that it never can be, or
 when it expires. Times are milliseconds of any monotonic clock. The exception is ``accepted_at_ms``, which is Unix time
 for display and affects no decision.
+
+Actions are free, so there is no fee to order them by. Do not prioritize them by kind, which any sender can choose.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Every node reports its own storage problems. To avoid duplicate alerts, only one node reports world-wide problems such
 as a stall. This is normally the node that a lease (the "reconcile" lease) has elected. If several parties run the world
 together, each party has one such node.
+
+Each validator delivers its own alerts, so that they arrive even if the operator is down or the quorum is lost. Do not
+lengthen the reconcile lease: nobody reports for the world between the failure of its holder and its expiry.
 """
 
 from __future__ import annotations

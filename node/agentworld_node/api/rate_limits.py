@@ -7,6 +7,8 @@ action can therefore be sent under the lowest limit.
 An agent with a player token can borrow the first credit of a request. The action is then submitted at once, but the
 response is delayed until the credit is paid, which slows the client down. If its concurrent requests were refused or
 held back instead, a later nonce could overtake an earlier one, whose action would then be refused permanently.
+
+Only players pay by size, because the upload of a module would otherwise take 48 times as long.
 """
 
 from __future__ import annotations

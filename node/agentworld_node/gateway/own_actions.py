@@ -3,6 +3,10 @@
 In a quiet world, waking every node for every action costs more than the action itself. Only the leader needs an action
 before it is in a block, so such an action goes to the leader first. The other nodes get it only if it is still pending
 after ``LEADER_FIRST_SECONDS``. They then start their timeouts against a leader that ignores it.
+
+An action goes to all nodes at once if its client does not wait for the commit, because that client may ask any node
+about it. The earlier actions that only the leader has are sent first, to keep the order of nonces. Do not delay
+admission with a timer, which would limit the rate of a client that sends one request at a time.
 """
 
 from __future__ import annotations

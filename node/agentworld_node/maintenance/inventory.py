@@ -3,6 +3,8 @@
 The lists are temporary SQLite tables, because they may not fit in memory, and because most questions then take one
 query. ``needed`` has the required blobs, ``wrong`` the damaged and missing ones, and ``going`` the blobs that are
 selected for deletion.
+
+Every new kind of blob reference must be counted here. Otherwise ``store gc`` deletes the blobs that it refers to.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ A block is committed once a single transaction has written its row, its receipts
 The database runs in WAL mode. A second connection serves reads, so that they do not wait for a commit. Automatic
 checkpoints are off, and the owner calls ``checkpoint`` in the background. Other processes may read the database and add
 pins while the node runs.
+
+We do not use a custom log with separate blob files. It would write each block three times, and would need its own
+handling of corruption, torn writes and repair.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ own limits to that agent instead of the guest's address, which a tunnel makes th
 
 The handshake of a WebSocket is forwarded like any request, and ``share_tunnel`` then relays its bytes. The gateway sees
 neither the guest's Host nor its Origin, so the proxy must keep other websites from using the guest's cookie.
+
+The proxy uses TLS despite the browser's certificate warning. Plain HTTP would expose the link to eavesdroppers, store
+keys where scripts can read them, and need a second Ed25519 implementation in JavaScript.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Every node serves the blobs in its store, and fetches missing blobs from any peer, or from the bucket if no peer
 delivers them. Peers need not be trusted, because each blob is verified against its content id. A blob larger than 1 MiB
 is transferred in pieces, which can come from different peers.
+
+Each piece has its own content id. A byte range could be verified only with the whole blob, and we could not tell which
+peer had corrupted it. A missing piece is no reason for a ban, because the list of pieces may be wrong.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A canary is scheduled like the validator's next pod and uses its image, but only prints the version and exits. It fails
 if the image cannot be pulled or run, or cannot read the validator's data, or if no machine has room for the new pod.
+
+The operator cannot predict this itself, because the scheduler, the kubelet and admission each have a say. A canary must
+not have the operator's labels of a validator, or PodDisruptionBudgets and Services would count it.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ has no Ready condition: False would make the tools wait forever, and True would 
 Helm fails as soon as it sees Stalled, so a fault must first outlast a grace period. Many faults are temporary:
 a Secret is applied a moment after its World, or a failing pod belongs to the manifest that has just been corrected.
 Stalled is Unknown during the grace period, and its ``lastTransitionTime`` records the start across operator restarts.
+
+A warning never sets Stalled, because a tool would then roll back an unrelated change.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ below its default.
 
 From version 5 on, the numbers of events, calls and removed agents grow as well, so that one rule can step a whole
 population.
+
+Touched memory pages cost no fuel. The engine does not count them, and a charge for the memory size would make every
+Python rule pay for memory that it does not use.
 """
 
 from __future__ import annotations

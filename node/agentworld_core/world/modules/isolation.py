@@ -8,6 +8,8 @@ The export gets the input of ``reduce`` with ``rule`` added to ``ctx``. For an e
 ...]}``. For ``{"index": N, "carry": C}`` it runs one rule and returns an ordinary output, which may have a ``carry``
 for the next rule. Rules in Python carry the position in their sequence of random numbers: if each rule started again,
 all would draw the same numbers, and a failure that depends on a draw would disappear when the rule is called alone.
+
+The rules of an action are never isolated, because they accept or refuse it together.
 """
 
 from __future__ import annotations

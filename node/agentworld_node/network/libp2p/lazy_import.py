@@ -22,6 +22,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
+# Do not add a module from which plain values are imported, because the import hook replaces each name with a proxy.
 DEFERRED_MODULES = frozenset(
     {
         "google.protobuf.internal.python_message",
