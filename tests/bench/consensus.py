@@ -63,15 +63,18 @@ def compare_with_cometbft(work_dir: Path, quick: bool) -> list[Result]:
         peer.verify()
     shared = {"id": "cometbft", "peer": f"a tuned {PEER}"}
     results = []
-    for name, (goal, _, _) in FULL_LOADS.items():
+    for name, (goal, _, options) in FULL_LOADS.items():
         sides, case = (runs[name], runs[PEER]), f"{VALIDATORS} validators, {name}"
-        results.append(compare_rates(*sides, case=f"{case}: highest rate", goal=goal, headline=True, **shared))
+        headline = "socket" in options
+        results.append(compare_rates(*sides, case=f"{case}: highest rate", goal=goal, headline=headline, **shared))
         results.append(compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared))
     for rate in STEADY_RATES:
         sides = runs[f"steady {rate}"], runs[f"{PEER}, steady {rate}"]
         case = f"{VALIDATORS} validators, a steady {rate} actions/s"
-        results.append(compare_cpu_time(*sides, case=f"{case}: CPU time per action", headline=True, **shared))
-        results.append(compare_latency(*sides, case=f"{case}: p50 latency", headline=True, **shared))
+        results.append(compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared))
+        results.append(
+            compare_latency(*sides, case=f"{case}: p50 latency", headline=rate == STEADY_RATES[-1], **shared)
+        )
     overheads = {
         "our load generator": _generator_cores(runs[name] for name in runs if not name.startswith(PEER)),
         "CometBFT's load generator": _generator_cores(runs[name] for name in runs if name.startswith(PEER)),

@@ -48,6 +48,7 @@ class Comparison(NamedTuple):
     create_theirs: Callable[[int], Simulation]
     steps: int
     goal: float
+    headline: bool = False
 
 
 def compare_with_mesa(work_dir: Path, quick: bool) -> list[Result]:
@@ -91,7 +92,6 @@ def _compare_boltzmann(form: str, agents: int, quick: bool) -> Result:
         ours=median(rates[ours.step]),
         theirs=median(rates[step_mesa]),
         unit="agent steps/s",
-        headline=agents == SIZES[-1],
         peer=f"Mesa {version('mesa')}",
         ratios=[our / their for our, their in zip(rates[ours.step], rates[step_mesa], strict=True)],
         goal=goal,
@@ -166,6 +166,7 @@ COMPARISONS = (
         _create_mesa_wolf_sheep,
         steps=100,
         goal=1.3,
+        headline=True,
     ),
     Comparison(
         "Wolf-sheep in the fast mode, 100 animals at first, one action per animal",
@@ -173,6 +174,7 @@ COMPARISONS = (
         _create_mesa_wolf_sheep,
         steps=100,
         goal=0.3,
+        headline=True,
     ),
     Comparison(
         f"Virus on a network in the fast mode, {NODES} nodes as rows, one rule steps all nodes",
@@ -210,7 +212,7 @@ def _compare_runs(comparison: Comparison, quick: bool) -> Result:
         ours=median(our_rates),
         theirs=median(their_rates),
         unit="agent steps/s",
-        headline=True,
+        headline=comparison.headline,
         peer=f"Mesa {version('mesa')}",
         ratios=[our / their for our, their in zip(our_rates, their_rates, strict=True)],
         goal=comparison.goal,

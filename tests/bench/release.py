@@ -65,7 +65,7 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     return [
         compare_cpu_time(steady[OURS], steady[RELEASE], case=f"{quiet}: CPU time per action", goal=2.0, **shared),
         compare_latency(steady[OURS], steady[RELEASE], case=f"{quiet}: p50 latency", goal=1.0, **shared),
-        compare_rates(acting[OURS], acting[RELEASE], case=busy, goal=2.4, headline=True, **shared),
+        compare_rates(acting[OURS], acting[RELEASE], case=busy, goal=2.4, **shared),
         compare_rates(acting[PROTECTED], acting[OURS], peer="an open world", goal=0.85, **protected),
         compare_rates(acting[PROTECTED], acting[SEPARATE], peer=f"an open world with {SEPARATE}", **protected),
         report_overhead("release", "the two idle worlds and their agents", cores=idle.cores),

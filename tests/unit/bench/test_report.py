@@ -45,6 +45,16 @@ def test_the_readme_repeats_the_headline_rows_of_the_table() -> None:
     assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE)).strip()
 
 
+def test_the_readme_keeps_the_ratio_and_a_missed_goal_but_not_the_range(root: Path) -> None:
+    row = Result(
+        id="town", case="rate", ours=5, theirs=10, unit="Hz", peer="peer", ratios=[0.4, 0.5, 0.6], goal=1, headline=True
+    )
+    assert "; 3 pairs range from 0.40 to 0.60; misses" in table_after(root, row, "machine A")
+    assert read_generated(root / README).splitlines()[4:] == [
+        "| `town` | rate | **5 Hz** | 0.50 times the rate of peer (10 Hz); misses the goal of at least 1 |"
+    ]
+
+
 def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
     table_after(root, Result(id="memory", case="at the start", ours=300, unit="MiB"), "machine A")
     table_after(root, TOWN, "machine A")
