@@ -231,7 +231,7 @@ async def test_documented_reverse_proxy_also_requires_a_link(tmp_path: Path) -> 
         with socket.create_server(("127.0.0.1", 0)) as free:
             public = f"https://localhost:{free.getsockname()[1]}"
         links = await share(local, "--public", public)
-        recipe = re.search(r"```caddyfile\n(.*?)```", (ROOT / "docs/guides/sharing.md").read_text(), re.DOTALL)[1]
+        recipe = re.search(r"```caddyfile\n(.*?)```", (ROOT / "docs/guides/web-ui.md").read_text(), re.DOTALL)[1]
         recipe = recipe.replace("town.example.org {", f"{public} {{\nbind 127.0.0.1")
         (tmp_path / "Caddyfile").write_text(ON_THIS_MACHINE + recipe.replace("127.0.0.1:8443", links["to"]))
         caddy = await asyncio.create_subprocess_exec(
