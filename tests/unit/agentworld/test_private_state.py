@@ -394,7 +394,8 @@ def test_no_built_in_event_about_another_agent_is_visible():
 @pytest.mark.slow
 def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    rules, experiment, player = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+    auction = GUIDE.partition("## Commit and reveal")[0]  # test_rule_guides.py runs the rest
+    rules, experiment, player = re.findall(r"```python\n(.*?)```", auction, re.DOTALL)
     Path("auction.py").write_text(rules, encoding="utf-8")
     names = {}
     exec(experiment + player, names)

@@ -19,6 +19,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 QUICK_START = (DOCS / "getting-started/local-quickstart.md").read_text(encoding="utf-8")
 WRITING = (DOCS / "guides/writing-rules.md").read_text(encoding="utf-8")
 TESTING = (DOCS / "guides/testing-rules.md").read_text(encoding="utf-8")
+PRIVATE = (DOCS / "guides/private-state.md").read_text(encoding="utf-8")
 DEPLOYING = (DOCS / "guides/deploying-rules.md").read_text(encoding="utf-8")
 
 
@@ -133,6 +134,14 @@ def test_dict_is_moved_into_rows_in_batches():
     assert len(world.rows("town", "players")) == 60
 
 
+def test_deadline_example_closes_the_vote_once_after_a_minute():
+    world = World(save("vote.py", example(WRITING, "close_vote")), strict=True)
+    world.agent("ada").act("vote.open")
+    for ms, closings in ((59_000, 0), (1000, 1), (2000, 1)):
+        world.step(ms=ms)
+        assert len(world.table("vote.closed")) == closings
+
+
 def test_card_example_deals_different_cards():
     world = World(save("cards.py", example(WRITING, "deal")), strict=True)
     ada, _ = world.agents(["ada", "bob"])
@@ -142,9 +151,9 @@ def test_card_example_deals_different_cards():
 
 
 def test_commit_and_reveal_example_accepts_only_the_committed_move(capsys):
-    save("duel.py", example(WRITING, "reveal"))
+    save("duel.py", example(PRIVATE, "reveal"))
     namespace = {}
-    exec(example(WRITING, "seal"), namespace)
-    assert f"# {capsys.readouterr().out}" in WRITING
+    exec(example(PRIVATE, "seal"), namespace)
+    assert f"# {capsys.readouterr().out}" in PRIVATE
     with pytest.raises(ActionNotTaken, match="not the move that you committed to"):
         namespace["ada"].act("duel.reveal", move="scissors", salt=namespace["adas_salt"])

@@ -1,6 +1,6 @@
 """The numbers that Python rules draw in a seeded world depend only on the seed and on the agents' decisions.
 
-The test vectors in docs/concepts/determinism.md are part of the protocol. Never change them to make a test pass.
+The test vectors in docs/reference/modules.md are part of the protocol. Never change them to make a test pass.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.unit.core.manifests.samples import manifest
 
 pytestmark = pytest.mark.slow
 
-MANUAL = Path(__file__).parents[3] / "docs/concepts/determinism.md"
+MANUAL = Path(__file__).parents[3] / "docs/reference/modules.md"
 DICE = '''"""Dice."""
 from agentworld import chance, choice, emit, every_beat, on, on_event, refuse, sample, shuffle
 

@@ -247,7 +247,7 @@ def test_a_patch_cannot_exceed_the_maximum_nesting_depth():
 def test_the_docs_have_a_valid_example_manifest_and_mention_every_field_and_code():
     docs = Path(__file__).parents[5] / "docs"
     text = "".join(
-        (docs / name).read_text(encoding="utf-8") for name in ("reference/modules.md", "guides/governance.md")
+        (docs / name).read_text(encoding="utf-8") for name in ("reference/modules.md", "reference/actions.md")
     )
     example = text.partition("## Manifest\n")[2].split("```json")[1].split("```")[0]
     found = parse_manifest(read_json(re.sub("<content id.*>", HASH, example), "example"))
