@@ -123,7 +123,7 @@ def test_every_queried_metric_exists() -> None:
 
 
 def test_every_alert_has_a_description_and_is_documented() -> None:
-    manual = (ROOT / "docs/operations/monitoring.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
     for rule in read(ALERTS)["groups"][0]["rules"]:
         assert set(rule["annotations"]) == {"summary", "description"}
         assert rule["labels"]["severity"] in ("warning", "critical")
