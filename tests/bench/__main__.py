@@ -1,4 +1,16 @@
-"""Run the benchmarks, write build/bench.json, and update the table in docs/concepts/performance.md and README.md."""
+"""Run the benchmarks, write build/bench.json, and update the table in docs/concepts/performance.md and README.md.
+
+``SUBJECTS`` lists the benchmarks. The docstring of each function describes its workload. Worlds have the defaults of a
+new World unless a subject says otherwise, but no mempool limit per client. Latency runs from the time at which a
+request was scheduled to its receipt. The subjects that submit actions fail unless the validators end with the same
+chain, which contains every acknowledged action exactly once.
+
+The results are published after each subject. Rows that were measured on another machine or with other versions are
+dropped. If a subject fails, its logs stay in build/, the other subjects still run, and the exit code is 1.
+
+In build/bench.json, a higher ``ratio`` is always better. For a CPU time or a latency, ``ratio`` and ``goal`` are
+therefore the inverses of those in the table.
+"""
 
 from __future__ import annotations
 

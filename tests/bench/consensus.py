@@ -40,7 +40,23 @@ def load_steadily(world: Validators, rate: int, *, quick: bool, socket: bool = F
 
 
 def compare_with_cometbft(work_dir: Path, quick: bool) -> list[Result]:
-    """Compare the highest rates, and the CPU time and latency at steady rates."""
+    """Compare the highest rates, and the CPU time and latency at steady rates.
+
+    Each of nine rounds runs every load once. Go is needed to build CometBFT into build/peers at the first run. Our
+    actions have about 280 bytes and come from 2,048 agents, each of which stays with one validator. The peer's
+    transactions have 250 bytes, and are sent with ``broadcast_tx_sync``.
+
+    Our highest rate is that of 10,240 actions, over 1,000 WebSockets, over 1,000 HTTP connections, or in requests of
+    256 over 24 connections. Each connection waits for its receipts before it sends again. The time runs from the first
+    message to the last receipt.
+
+    The peer gets 12,000 transactions over one WebSocket to each validator, in bursts of 1,500 a second, as its own load
+    tool sends them. The time runs from the first burst to the votes for the block with the last transaction.
+
+    At a steady rate, single actions are evenly spaced for 4 s, over up to 1,000 WebSockets, or 32 for the peer. Our
+    latency ends with the receipt. The peer's ends when one validator announces the block's height to a single
+    subscriber.
+    """
     rounds, actions, peer_rate, peer_seconds = (2, 256, 64, 1) if quick else (9, 10_240, 1_500, 2)
     with (
         CometBft(work_dir / "cometbft", validators=VALIDATORS) as peer,
@@ -89,7 +105,11 @@ def _generator_cores(loads: Iterable[Sequence[LoadRun]]) -> float:
 
 
 def measure_latency(work_dir: Path, quick: bool) -> list[Result]:
-    """Measure the time from submitting a single action to its receipt, with the defaults of a new World."""
+    """Measure the time from submitting a single action to its receipt, with the defaults of a new World.
+
+    Each HTTP request has one ``agent.move``. They are evenly spaced and sent to the validators in turn for 60 s, which
+    is long enough for a p99.
+    """
     with Validators(work_dir / "world", count=VALIDATORS, actions=plain_actions()) as world:
         world.load(64 if quick else PLAIN_AGENTS)
         run = world.load(QUIET_RATE * (1 if quick else 60), per_request=1, in_flight=16, rate=QUIET_RATE)
@@ -102,7 +122,10 @@ def measure_latency(work_dir: Path, quick: bool) -> list[Result]:
 
 
 def measure_beats(work_dir: Path, quick: bool) -> list[Result]:
-    """Measure a world without agents, in which a module counts one beat a second."""
+    """Measure a world without agents, in which a module counts one beat a second.
+
+    The figure for a day is extrapolated from 90 s.
+    """
     with Validators(work_dir / "world", count=VALIDATORS, modules=[clock()]) as world:
         wait_until(lambda: min(world.heights()) >= 2, "the module is compiled and beats are committed")
         height_before, bytes_before = max(world.heights()), world.stored_bytes()

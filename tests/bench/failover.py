@@ -20,7 +20,11 @@ GAPS_FILE = "gaps.json"
 
 
 def measure_failover(work_dir: Path, quick: bool) -> list[Result]:
-    """Run this module in its own namespaces, where each validator gets a network interface and a disk."""
+    """Run this module in its own namespaces, where each validator gets a network interface and a disk.
+
+    Six clients submit actions while the leader is killed with SIGKILL and restarted, nine times. The lease is shorter
+    than a World's default. The requirements are those of ``make handover``.
+    """
     kills = 1 if quick else 9
     if reason := isolation.prepare():
         raise RuntimeError(reason)

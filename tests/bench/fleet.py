@@ -77,6 +77,33 @@ class Reactions:
 
 
 def measure_fleet(work_dir: Path, quick: bool) -> list[Result]:
+    """Measure the operator, with the CRDs, permissions and environment that ``helm install`` gives it.
+
+    It runs without the Rust extension, as in its image. The peer has its own chart and API server, and runs at the same
+    time. Requests are counted in the API server's audit log, and include those that open a watch. While Worlds are
+    being created, the others commit no blocks and renew no Leases.
+
+    Watched namespaces: the peak resident memory until 10 s after all of them are watched.
+
+    Paused Worlds: they have no other objects. Requests are counted for 60 s after the first pass.
+
+    20 living Worlds: three windows of 40 s begin a minute after the last World is ready. The operator's whole cost is
+    divided by 20, so it includes the fixed part. A slower task, such as a resync, counts only if it falls into a
+    window.
+
+    500 living Worlds: CPU is that of the busiest of three windows. Peak memory and lost Leases cover the creation, the
+    windows, the edits and the restarts.
+
+    Edit: the time from setting ``spec.gateway.replicas`` until the Deployment has changed. The median of 21 edits
+    counts.
+
+    Revocation: as soon as a restarted operator is ready, a validator's key in one of the last Worlds is revoked. The
+    time runs until a node has accepted the revocation, and the median of three restarts counts.
+
+    The subject fails unless every living World and WorldModule is Ready after the windows, every status is at most 90 s
+    old, and at least 90% of the Lease renewals were written. It needs the Kubernetes programs of the tests
+    (docs/develop/local-cluster.md), the git history, about 12 GB of memory, and about 25 minutes.
+    """
     return list(measure(work_dir, QUICK if quick else Sizes(), sources=find_sources()))
 
 

@@ -33,6 +33,11 @@ PARAMETERS = dataclasses.replace(NEW_WORLD, leaseless=True)
 
 
 def measure_join(work_dir: Path, quick: bool) -> list[Result]:
+    """Time a node with an empty data directory that fetches the newest snapshot and executes the blocks after it.
+
+    The node runs inside this process, so starting Python is not included. The median of seven joins counts. The world
+    has one validator, 2,048 agents and one action in each block.
+    """
     # In a world with a single snapshot, a new node would start from the genesis instead.
     height, joins = (600, 1) if quick else (HEIGHT, 7)
     history_dir = prepare_history(work_dir if quick else ROOT / "build", height)

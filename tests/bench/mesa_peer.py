@@ -52,6 +52,25 @@ class Comparison(NamedTuple):
 
 
 def compare_with_mesa(work_dir: Path, quick: bool) -> list[Result]:
+    """Compare the agent steps per second of CPU time, in nine pairs after a warm-up, all in this process.
+
+    Boltzmann wealth has 1,000 agents on 32 x 32 cells, or 10,000 on 100 x 100. Each side of a pair does 50,000 agent
+    steps of one long run. The number of coins must not change, and the final Gini coefficients must differ by less than
+    0.08.
+
+    Wolf-sheep starts with 60 sheep and 40 wolves on 25 x 25 cells with grass. Each side does three new runs of 100
+    steps, and each living animal counts as an agent. The mean populations must agree within 25%.
+
+    The virus has 200 nodes with three links on average, ten of them infected. Each side does three new runs of 60
+    steps. The mean final numbers of resistant nodes must agree within 25%.
+
+    For Mesa, the model's step is timed. If one rule steps all agents, ``world.step`` with one beat is timed. With one
+    action per agent, the time also includes shuffling the agents and creating their actions, and for wolf-sheep reading
+    which animals live and registering each child.
+
+    The last row compares agent-world with itself. Each side creates ten fast worlds: one with a parameter value that
+    the process has never seen, and the other with the same value each time.
+    """
     sizes = SIZES[:1] if quick else SIZES
     return [
         *(_compare_boltzmann(form, agents, quick) for form in FORMS for agents in sizes),

@@ -22,6 +22,16 @@ SEPARATE = "a client for each agent"
 
 
 def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
+    """Run each load for seven rounds. Building the peer at the first run needs Rust and the git history.
+
+    At the steady rate, both versions get one ``agent.move`` in each HTTP request, evenly spaced for 4 s.
+
+    Then 1,000 Python agents in one process share a client. After an untimed call that opens the connections, each calls
+    ``act`` five times in a row, all at one follower.
+
+    The same agents also use a protected world of the current version, where each has its own client, TLS connection and
+    ticket. It is compared with the open world, both with the shared client and with a client for each agent.
+    """
     rounds, population, steps = (2, 20, 1) if quick else (7, 1_000, 5)
     options = {
         RELEASE: {"parameters": release_peer.PARAMETERS, "code": release_peer.prepare_release()},

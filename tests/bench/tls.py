@@ -22,6 +22,11 @@ LOADS = {
 
 
 def compare_with_plain_http(work_dir: Path, quick: bool) -> list[Result]:
+    """Send ``agent.move`` actions in turn to two worlds of one validator, without a pause between blocks.
+
+    One world uses plain HTTP, and the other TLS with a bearer token. There are 13 pairs of runs of about 3 s, over 6 or
+    16 connections. The TLS work of the client shares the cores.
+    """
     pairs, seconds = (2, 0.2) if quick else (13, 3.0)
     results = []
     with (

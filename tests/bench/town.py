@@ -29,7 +29,12 @@ def running_town(folder: Path, *, validators: int, population: int) -> Iterator[
 
 
 def measure_town(work_dir: Path, quick: bool) -> list[Result]:
-    """Measure CPU, latency and disk of one validator at a steady rate, and the highest rate of four validators."""
+    """Measure CPU, latency and disk of one validator at a steady rate, and the highest rate of four validators.
+
+    10,000 agents work, sell, buy and talk. One validator gets 1,000 actions a second for 90 s, ten in a request, and
+    the result names the rate that it achieved. Disk is the growth of its database, snapshots included. Four validators
+    then get five bursts of 10,000 actions, and the median rate counts.
+    """
     population, steady_actions, rounds = (QUICK_POPULATION, QUICK_POPULATION, 1) if quick else (POPULATION, 90_000, 5)
     with running_town(work_dir / "one", validators=1, population=population) as world:
         bytes_before = world.stored_bytes()
@@ -54,6 +59,9 @@ def measure_memory(work_dir: Path, quick: bool) -> list[Result]:
     """Measure the resident memory of one validator before and after an hour at a steady rate.
 
     The environment variable MEMORY_MINUTES sets another duration, which the result then states.
+
+    The town is offered 1,000 actions a second. The first figure is taken after every agent's first four actions. A
+    slower machine commits fewer actions, so the result states their number.
     """
     full_minutes = int(os.environ.get("MEMORY_MINUTES", "60"))
     population, minutes, minute_seconds = (QUICK_POPULATION, 2, 0.2) if quick else (POPULATION, full_minutes, 60)

@@ -2,7 +2,8 @@
 
 The test starts a world on loopback, and adds one kind of client after the other. The clients read nothing, and come
 from many addresses. After each kind, a client that does read fetches a state page.
-The world has the limits of the example in docs/operations/scaling.md, and its state and mempool are nearly full.
+The world has the limits of the example in docs/operations/sizing.md, and its state and mempool are nearly full.
+The peak of the case ``text`` is the fixed amount in that page's formula for a gateway.
 Run pytest with ``-s`` to see the memory after each step.
 """
 
