@@ -1,5 +1,5 @@
 # Single sign-on in front of a world's gateway: oauth2-proxy --alpha-config oauth2-proxy.yaml --config oauth2-proxy.cfg
-# oauth2-proxy replaces the variables with its environment. See docs/operations/exposing-a-world.md.
+# oauth2-proxy replaces the variables with its environment. See README.md.
 server:
   bindAddress: ${LISTEN_ADDRESS}
 providers:

@@ -2,6 +2,16 @@
 
 A party's card lists its public keys and validators, so that the other parties can admit it. An invitation tells a new
 party which genesis to fetch, and from which peers.
+
+Every control plane of a shared world keeps these guarantees:
+
+1. It never creates a key or an identity for a validator that it does not run.
+2. Omitting another party's validator from its manifest never removes that validator.
+3. No single party reaches a quorum or the governance threshold. Nodes do not check this.
+4. A private key never leaves it in a card, an invitation or a document.
+5. It never joins under a different genesis than the one that it was given.
+6. A world that a single party founded cannot pass for a shared world.
+7. Its own lease has no effect.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Validators and external observers have stable identities, so they are admitted by their peer id. The World's own
 gateways and observers generate their identity at startup. They are admitted by a proof of the world's internal key,
 which they compute themselves, so that they can join while the control plane is down.
+
+The rule applies to inbound and outbound connections. A node that is far behind also admits the members of its old
+directory until it has caught up. A removed validator is disconnected once the new directory is active and the peers
+file no longer lists it, unless it still has the internal key or is in ``allowedPeers``. While the internal key is being
+replaced, a validator that has the new key refuses a gateway until that has the new key too.
 """
 
 from __future__ import annotations

@@ -139,7 +139,7 @@ def test_an_agent_key_is_replaced_and_then_banned(aurora: RunningWorld) -> None:
 
 
 def governance_key(aurora: RunningWorld) -> Ed25519Signer:
-    """Return the active governance key, read from its Secret as docs/operations/key-rotation.md describes."""
+    """Return the active governance key, read from its Secret as docs/guides/deploying-rules.md describes."""
     rows = aurora.namespace.status("awk", "aurora-governance")["keys"]
     generation = next(row["generation"] for row in rows if row["state"] == "Active")
     secret = aurora.namespace.get("secret", f"aurora-governance-g{generation}")

@@ -151,7 +151,7 @@ class KeyHolders:
 
     def __init__(self, namespace: Namespace, folder: Path):
         self._folder = folder
-        page = (REPOSITORY / "docs/operations/offline-governance-keys.md").read_text()
+        page = (REPOSITORY / "docs/operations/key-rotation.md").read_text()
         self._blocks = [textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL)]
         kubectl = folder / "bin/kubectl"
         kubectl.parent.mkdir()

@@ -175,7 +175,7 @@ async def test_a_forwarded_id_token_gives_each_user_an_agent(
     provider: Provider, browser: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     forwarding = '- claimSource: {claim: id_token, prefix: "Bearer "}'
-    assert forwarding in (EXAMPLE.parents[1] / "docs/operations/exposing-a-world.md").read_text()
+    assert forwarding in (EXAMPLE / "README.md").read_text()
     settings = tmp_path / "proxy.yaml"
     *lines, last = (EXAMPLE / "oauth2-proxy.yaml").read_text().splitlines()
     settings.write_text("\n".join([*lines, last.partition("-")[0] + forwarding]))

@@ -65,6 +65,7 @@ def follower_service(topology: Topology, kind: str) -> Object:
     meta["annotations"] = {**service.annotations, **meta["annotations"]}
     client_port: Object = {"name": "http", "port": service.port, "targetPort": "http", "protocol": "TCP"}
     if world.spec.gateway.tls is not None:
+        # Never kubernetes.io/ws: a Gateway without that optional feature would have to reject the whole backend.
         client_port["appProtocol"] = "https"  # tells proxies to connect with TLS
     if service.node_port is not None:
         client_port["nodePort"] = service.node_port
