@@ -248,7 +248,9 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
 /**
  * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
  *
- * Each method throws if the verification fails.
+ * Each method throws if the verification fails. It relies on the quorum for the execution of a block and for the link
+ * to the previous one. It does not check which validators were members at that height, or whether a newer block exists.
+ * Some browsers reject small-order keys, and cannot verify a block whose quorum depends on one.
  */
 export class Prover {
     /**
@@ -447,8 +449,11 @@ export type Receipt = {
 /**
  * The request needs a token (`code` is "unauthenticated", HTTP 401) or another role ("unauthorized", HTTP 403).
  *
- * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". It is "" if a proxy has
- * denied the request.
+ * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". docs/reference/http-api.md
+ * lists them. It is "" if a proxy has denied the request. With "malformed_token" or "token_unavailable", no request was
+ * sent: the token is not a string of visible ASCII characters, or it could not be read (see `cause`).
+ *
+ * A denied request is repeated once if the token has changed in the meantime.
  */
 export class AccessDenied extends GatewayError {
     /** @param {string} message @param {{ code: string, reason?: string }} error */

@@ -4,6 +4,10 @@
     python study.py rerun DIRECTORY
 
 The URL is that of any OpenAI-compatible API. If it needs a key, set MODEL_API_KEY.
+
+Each request carries the tools' schemas as ``response_format``, so that even a weak model makes valid calls. If the API
+does not accept that, every turn ends with HTTP 400; change the request. If turns end with "the answer is not JSON",
+raise --max-tokens. A prompt has the result of the agent's last call and of ``look``, and no longer history.
 """
 
 from __future__ import annotations

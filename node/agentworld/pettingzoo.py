@@ -29,7 +29,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     view that it would get as a player of a running world. ``self.world`` is the ``World`` of the current episode.
 
     - ``modules``: the rule scripts or .wasm files, as for ``World``. They are read once, for all episodes.
-    - ``agents``: the names of the agents.
+    - ``agents``: the names of the agents. They register in this order, so rules can assign seats or roles by it.
     - ``action_space`` and ``observation_space``: the spaces, which all agents share.
     - ``rounds``: the number of steps after which an episode is truncated.
     - ``step_ms``: the milliseconds of world time that pass in each step.
@@ -81,6 +81,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
     def action(self, agent: str, choice: Any) -> tuple[str, dict[str, Any]] | None:
         """Translate an agent's choice from the action space to ``(kind, payload)``, or to None to do nothing.
 
+        The payload may hold the array of a ``Box`` space as it is, if the rule declares the field as ``list[float]``.
         Subclasses must override this method.
         """
         raise TypeError(f"{type(self).__name__} must override action() to translate the choice {choice} of {agent}")

@@ -5,5 +5,8 @@ the machine (``math``). Fast and native worlds therefore run a script with other
 (``environment``), and with the syntax that bypasses these rewritten (``rewriting``). The module is the reference, so
 nothing here affects a ledger. If its result cannot be computed, the rule fails with ``NotReproducible``.
 
+The emulation makes float powers, functions such as ``math.sin`` and the first loop over a set slower than in plain
+CPython. ``x * x``, ``math.sqrt``, ``math.hypot``, ``in`` and ``sorted`` of a set of strings or integers stay fast.
+
 tests/unit/agentworld/test_emulation.py compares the two interpreters.
 """

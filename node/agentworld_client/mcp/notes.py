@@ -66,6 +66,9 @@ def build_note(fields: Mapping[str, Any]) -> dict[str, Any]:
 def redact(text: str) -> str:
     """Return a text as a note would store it, without API keys and without the passwords in URLs.
 
+    It removes text in the form of a bearer token or of a common provider's key. It also removes the values of
+    environment variables with names such as ``OPENAI_API_KEY`` or ``HF_TOKEN``, if they have at least eight characters.
+
     Pass a model's answer through this before you act on it. A rerun from the transcript then makes the same calls.
     """
     return _redact(text, _find_secrets())

@@ -6,6 +6,15 @@ object that it owns. The first line of the file names that object. The command l
 
 The first line names the world by its key scope. It also has the hash of the genesis, unless the server has the role
 Player and therefore cannot know it.
+
+A line is written at each of these moments:
+
+- The server starts: ``model``, ``instructions``, and ``tool_selection`` if the tools were selected.
+- The model gets its tools: ``tools``.
+- The model calls a tool: ``tool``, ``arguments``, ``answer``, and the committed ``action`` or the kind of ``failure``.
+  Calls that exceed the rate limit are not recorded.
+- An action that was queued during a pause completes: ``queued``, with the outcome.
+- The program adds a note: ``note``.
 """
 
 from __future__ import annotations

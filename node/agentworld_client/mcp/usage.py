@@ -57,10 +57,22 @@ def usage_table(
 ) -> list[dict[str, Any]]:
     """Return one dict for each agent and model in a transcript or a directory of them, ready for ``pandas.DataFrame``.
 
-    The columns are ``agent``, ``model``, ``turns``, the number of turns with each outcome (``acted``, ``abstained``,
-    ``invalid``, ``refused``, ``timeout`` and ``error``), ``input_tokens``, ``output_tokens``, ``turns_without_usage``
-    and ``calls_without_note``. ``prices`` adds ``cost``. It has each model's prices for a million input tokens and a
-    million output tokens, as in ``{"small": (0.15, 0.60)}``.
+    The columns are ``agent``, ``model``, ``turns``, the number of turns with each outcome, ``input_tokens``,
+    ``output_tokens``, ``turns_without_usage`` and ``calls_without_note``. A turn consists of a note and the agent's
+    tool calls since the previous note. Its outcome is one of these:
+
+    - ``acted``: an action was committed, even if other calls failed.
+    - ``abstained``: the model made no call, or only read the world.
+    - ``invalid``: the tool does not exist, or the arguments do not fit its schema.
+    - ``refused``: the call was valid, but the world refused the action.
+    - ``timeout``: the note's ``error`` is a timeout, or a tool call timed out or was canceled.
+    - ``error``: the note has another ``error``, a rule failed, or the world was unavailable.
+
+    If several calls fail, the last one counts. A note's ``failure`` or ``error`` takes precedence over the calls.
+
+    ``prices`` adds ``cost``. It has each model's prices for a million input tokens and a million output tokens, as in
+    ``{"small": (0.15, 0.60)}``. The cost ignores discounts for cached input. It also omits the turns without usage,
+    although a provider may bill a request that has timed out.
 
     This function does not verify the files; ``agentworld transcripts`` does. Raises InvalidField if a file cannot be
     read or a price is missing, and HashMismatch if a file is not a transcript.

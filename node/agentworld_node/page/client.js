@@ -408,7 +408,9 @@ export async function connect({ gateway = "", id, keyFile, token, ca } = {}) {
 /**
  * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
  *
- * Each method throws if the verification fails.
+ * Each method throws if the verification fails. It relies on the quorum for the execution of a block and for the link
+ * to the previous one. It does not check which validators were members at that height, or whether a newer block exists.
+ * Some browsers reject small-order keys, and cannot verify a block whose quorum depends on one.
  */
 export class Prover {
   #credentials;

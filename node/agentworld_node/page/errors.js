@@ -23,8 +23,11 @@ export class GatewayError extends Error {
 /**
  * The request needs a token (`code` is "unauthenticated", HTTP 401) or another role ("unauthorized", HTTP 403).
  *
- * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". It is "" if a proxy has
- * denied the request.
+ * `reason` names the cause, such as "missing_token", "invalid_token" or "insufficient_role". docs/reference/http-api.md
+ * lists them. It is "" if a proxy has denied the request. With "malformed_token" or "token_unavailable", no request was
+ * sent: the token is not a string of visible ASCII characters, or it could not be read (see `cause`).
+ *
+ * A denied request is repeated once if the token has changed in the meantime.
  */
 export class AccessDenied extends GatewayError {
   /** @param {string} message @param {{ code: string, reason?: string }} error */

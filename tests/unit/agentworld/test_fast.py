@@ -6,7 +6,6 @@ import copy
 import gc
 import pickle
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -16,9 +15,7 @@ from agentworld.world import RuleFailed, RuleFailedWarning, RunDiffers, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
 from agentworld_core.world.modules.randomness import MAX_COUNTERS
-from tests.readme import code_block, code_blocks
 
-GUIDE = "docs/guides/fast-runs.md"
 SHOP = """
 from agentworld import chance, emit, every_beat, on, refuse, remove, rows, start, view
 
@@ -387,21 +384,3 @@ def test_encoding_without_the_rust_extension():
     values = (float("inf"), {1: 2}, 2**64, deep, deep[0], 0.5)
     for write in (encoding._write_in_python, encoding.write):
         assert [write(value, 4) is None for value in values] == [True] * 4 + [False] * 2
-
-
-@pytest.mark.slow
-def test_guide_prints_the_documented_output(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    sections = {
-        "Run a model": "gifts.py",
-        "Verify a run": None,
-        "Find the cause of a difference": "tickets.py",
-        "Keep memory flat": None,
-    }
-    names = {}
-    for heading, script in sections.items():
-        blocks = code_blocks(heading, "python", page=GUIDE)
-        if script:
-            Path(script).write_text(blocks[0])
-        exec(blocks[-1], names)
-        assert capsys.readouterr().out.split() == code_block(heading, "text", page=GUIDE).split()

@@ -1,4 +1,4 @@
-"""Run the examples in docs/guides/experiments.md and docs/guides/reinforcement-learning.md."""
+"""Run the examples in docs/guides/experiments.md and docs/guides/forks.md."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from agentworld.world import World
 from tests.readme import ROOT, code_block, code_blocks
 
 EXPERIMENTS = "docs/guides/experiments.md"
-TRAINING = "docs/guides/reinforcement-learning.md"
+FORKS = "docs/guides/forks.md"
 GATEWAY = "http://127.0.0.1:8080"
 RULES, FIRST_RUN = code_blocks("Run a simulation", "python", page=EXPERIMENTS)
 
@@ -33,16 +33,16 @@ def town(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield tmp_path
-    for name in ("town", "people", "taxes", "study"):
+    for name in ("town", "people", "taxes", "policies"):
         sys.modules.pop(name, None)
 
 
-def example(heading):
-    return code_block(heading, "python", page=EXPERIMENTS)
+def example(heading, page=EXPERIMENTS):
+    return code_block(heading, "python", page=page)
 
 
-def documented_output(heading):
-    return code_block(heading, "text", page=EXPERIMENTS)
+def documented_output(heading, page=EXPERIMENTS):
+    return code_block(heading, "text", page=page)
 
 
 def run(code):
@@ -95,20 +95,26 @@ def test_experiment_example_returns_the_documented_results():
 
 @pytest.mark.slow
 def test_fork_example_prints_the_documented_output(capsys):
-    run(example("Fork a world"))
-    assert capsys.readouterr().out == documented_output("Fork a world")
+    run(example("Fork an in-process world", FORKS))
+    assert capsys.readouterr().out == documented_output("Fork an in-process world", FORKS)
+
+
+@pytest.mark.slow
+def test_fast_example_prints_the_output_of_the_signed_run_and_writes_an_archive(capsys):
+    run(example("Run faster"))
+    assert capsys.readouterr().out == documented_output("Run faster") == documented_output("Run a simulation")
+    assert Path("lake.tar").exists()
 
 
 @pytest.mark.slow
 async def test_examples_that_load_the_town_run(town, capsys):
     """An archive stands in for the running town, and threads stand in for Dask."""
-    study, sweep = code_blocks("Compare agent policies", "python", page=EXPERIMENTS)
-    (town / "study.py").write_text(study, encoding="utf-8")
+    sweep = example("Compare agent policies", FORKS)
     world = World([town / "town.py"])
     await importlib.import_module("taxes").season(world, 20, 10)
     world.export("town.tar")
 
-    run(example("Load a running world into Python").replace(GATEWAY, "town.tar"))
+    run(example("Load a running world into Python", FORKS).replace(GATEWAY, "town.tar"))
     untaxed, taxed = (int(line.split()[1]) for line in capsys.readouterr().out.splitlines())
     assert untaxed > taxed
 
@@ -119,5 +125,6 @@ async def test_examples_that_load_the_town_run(town, capsys):
 
 
 def test_training_example_prints_the_documented_output(capsys):
-    run("\n".join(code_blocks("Create an environment", "python", page=TRAINING)))
-    assert capsys.readouterr().out == code_block("Create an environment", "text", page=TRAINING)
+    heading = "Train agents with reinforcement learning"
+    run("\n".join(code_blocks(heading, "python", page=EXPERIMENTS)))
+    assert capsys.readouterr().out == documented_output(heading)
