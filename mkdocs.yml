@@ -28,6 +28,19 @@ markdown_extensions:
       custom_fences:
         - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
 
+# Messages of past releases name these pages, which only point to their successors.
+not_in_nav: |
+  /governance.md
+  /guides/fast-runs.md
+  /guides/governance.md
+  /kubernetes.md
+  /modules.md
+  /operations/deployment-status.md
+  /operations/offline-governance-keys.md
+  /operations/overload.md
+  /operations/revocations-and-alerts.md
+  /operations/state-size.md
+
 nav:
   - Home: README.md
   - Getting started:
@@ -40,44 +53,33 @@ nav:
       - guides/private-state.md
       - guides/testing-rules.md
       - guides/deploying-rules.md
-      - guides/governance.md
-      - guides/rules-in-c.md
-      - guides/rules-in-assemblyscript.md
+      - guides/compiled-rules.md
       - guides/python-agents.md
       - guides/typescript-agents.md
       - guides/llm-agents.md
-      - guides/agent-frameworks.md
       - guides/experiments.md
-      - guides/fast-runs.md
-      - guides/reinforcement-learning.md
-      - guides/web-ui.md
-      - guides/time-control.md
+      - guides/forks.md
       - guides/local-world.md
-      - guides/sharing.md
+      - guides/web-ui.md
   - Operations:
-      - operations/operator.md
       - operations/managing-worlds.md
+      - operations/operator.md
       - operations/gitops.md
       - operations/agents-on-kubernetes.md
       - operations/tls-and-authentication.md
-      - operations/closed-peer-network.md
       - operations/exposing-a-world.md
-      - operations/scaling.md
       - operations/key-rotation.md
-      - operations/offline-governance-keys.md
-      - operations/upgrades.md
+      - operations/scaling.md
+      - operations/sizing.md
       - operations/backup-and-restore.md
       - operations/disaster-recovery.md
       - operations/monitoring.md
-      - operations/deployment-status.md
-      - operations/revocations-and-alerts.md
+      - operations/alerts.md
       - operations/troubleshooting.md
+      - operations/upgrades.md
+      - operations/older-releases.md
       - operations/multi-party-worlds.md
       - operations/auditing.md
-      - operations/data-directory.md
-      - operations/overload.md
-      - operations/state-size.md
-      - operations/gateway-memory.md
   - Concepts:
       - concepts/architecture.md
       - concepts/consensus.md

@@ -40,6 +40,17 @@ Some commands and options were released under another name. Both names behave id
 exit codes. Options that have several long names are listed with their commands.
 """
 
+_INPUT_FORMATS = """\
+## Input formats
+
+- Files may be UTF-8 or UTF-16, with any line endings.
+- JSON must not have comments, trailing commas or duplicate keys. Integers have up to 64 bits, and a number with a point
+  or an exponent is a float.
+- Manifests are parsed as in Kubernetes: `no` is false, `010` is 8, and `1:30` is a string.
+- `agentworld submit --file` accepts JSON Lines, a JSON array, or a sequence of multi-line JSON documents.
+- Keys are Ed25519 without a passphrase, as PKCS#8 PEM, DER, OpenSSH or plain base64.
+"""
+
 ENVIRONMENT = {
     "AGENTWORLD_GATEWAY": "Default of `--gateway`.",
     "AGENTWORLD_TOKEN": "The bearer token for a world with access control. It is not sent to a share link.",
@@ -92,6 +103,7 @@ def page() -> str:
         _EXIT_CODE_NOTE,
         "## Environment variables\n",
         table(("Variable", "Description"), variables),
+        _INPUT_FORMATS,
         "## Aliases\n",
         _ALIAS_NOTE,
         table(("Name", "Also available as"), aliases),

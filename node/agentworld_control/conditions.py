@@ -122,7 +122,7 @@ KEY_READY = "KeyReady"
 ROTATING = "Rotating"
 
 #: World (False): The operator is applying a change, or the World is not ready, so deployment tools wait. See
-#: docs/operations/deployment-status.md.
+#: docs/operations/gitops.md.
 #: Validator (False): The validator is starting, joining, leaving or being updated.
 #: MembershipKey (False): The key is being created, a rotation has not switched to the new key, or a revocation is not
 #: confirmed.
@@ -212,7 +212,7 @@ VOLUME_NEARLY_FULL = "VolumeNearlyFull"
 VOLUME_STUCK = "VolumeStuck"
 
 #: The world's state uses at least 80% of its maximum size.
-#: Action: Delete data from the state, or raise the limit. See docs/operations/state-size.md.
+#: Action: Delete data from the state, or raise the limit. See docs/operations/sizing.md.
 STATE_NEARLY_FULL = "StateNearlyFull"
 
 #: An object that does not belong to the World has a name that the World needs.
@@ -326,7 +326,7 @@ CHANGE_REFUSED = "ChangeRefused"
 UPGRADE_PENDING = "UpgradePending"
 
 #: A governance proposal in a shared world is waiting for its next step.
-#: Action: Run the command in the message. See docs/guides/governance.md.
+#: Action: Run the command in the message. See docs/guides/deploying-rules.md.
 PROPOSAL_OPEN = "ProposalOpen"
 
 #: An operation has made no progress before its deadline.
@@ -380,7 +380,7 @@ DIRECTORY_PENDING = "DirectoryPending"
 DIRECTORY_REFUSED = "DirectoryRefused"
 
 #: A document needs signatures from governance keys that are kept outside the cluster, or from other parties.
-#: Action: Ask the key holders to run the command in the message. See docs/operations/offline-governance-keys.md.
+#: Action: Ask the key holders to run the command in the message. See docs/operations/key-rotation.md.
 SIGNATURES_MISSING = "SignaturesMissing"
 
 #: Some nodes have not confirmed a new membership directory or a revocation yet.
@@ -388,7 +388,7 @@ NODES_PENDING = "NodesPending"
 
 #: The validators have different sets of revoked keys. Each validator automatically applies the missing revocations that
 #: it can verify.
-#: Action: If this persists, check the logs of the validators. See docs/operations/revocations-and-alerts.md.
+#: Action: If this persists, check the logs of the validators. See docs/operations/key-rotation.md.
 NODES_DIVERGED = "NodesDiverged"
 
 #: Keys are being rotated.
@@ -426,7 +426,7 @@ SINK_SECRET_MISSING = "SinkSecretMissing"  # noqa: S105 - a reason, not a secret
 
 #: An alert sink does not accept alerts, so they are kept as dead letters.
 #: Action: Repair the sink. The dead letters are then replayed automatically. See
-#: docs/operations/revocations-and-alerts.md.
+#: docs/operations/alerts.md.
 #: Event: Warning.
 DEAD_LETTERS_GROWING = "DeadLettersGrowing"
 
@@ -655,7 +655,7 @@ REVOCATION_CONVERGED = "RevocationConverged"
 REVOCATION_STALLED = "RevocationStalled"
 
 #: The leader cannot execute the beat (the periodic timer event), so world time does not advance.
-#: Action: Correct the module that the message names. See docs/operations/overload.md.
+#: Action: Correct the module that the message names. See docs/operations/sizing.md.
 BEAT_POSTPONED = "BeatPostponed"
 
 #: A validator has signed conflicting votes.

@@ -224,7 +224,7 @@ class Parameters:
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
     beat_ms: Annotated[U64, APPENDED] = 0
-    #: initial [maximum size](../operations/state-size.md) of the state; 0 for the default
+    #: initial [maximum size](../operations/sizing.md#change-the-state-limit) of the state; 0 for the default
     max_state_bytes: Annotated[U64, APPENDED] = 0
     #: [seed](../concepts/determinism.md#randomness) of the random numbers; if empty, a fork keeps its parent's seed
     random_seed: Annotated[str, text_up_to(MAX_SEED_CHARACTERS), APPENDED] = ""

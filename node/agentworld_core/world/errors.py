@@ -61,7 +61,7 @@ REFUSALS = {
     "rule_failed": "a module failed while it was checking or handling the action",
     "shadow_failed": "the dry run of the proposal failed; its report lists the errors",
     "stale_base": "another proposal was applied after this proposal was created",
-    "state_full": "the action would grow the state beyond its [maximum size](../operations/state-size.md)",
+    "state_full": "the action would grow the state beyond its [maximum size](../operations/sizing.md)",
     "too_large": "a value exceeds its limit",
     "unauthorized": "the signing key is not allowed to perform the action",
     "unsupported": "neither the kernel nor a module handles this kind of action",

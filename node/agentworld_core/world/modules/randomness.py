@@ -21,7 +21,7 @@ for delivery and a module other than its emitter subscribes to its kind. The eve
 before that.
 
 No field depends on a hash, a nonce, an event id or a block boundary. These bytes are part of the protocol, and
-docs/concepts/determinism.md has test vectors for them.
+docs/reference/modules.md has test vectors for them.
 """
 
 from __future__ import annotations

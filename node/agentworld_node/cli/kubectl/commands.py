@@ -351,7 +351,7 @@ def sign(
             "is not a party of a shared world",
             field="WORLD",
             value=name,
-            remedy="see docs/operations/offline-governance-keys.md",
+            remedy="see docs/operations/key-rotation.md",
         )
     waiting = kubectl.read("configmap", f"{name}-unsigned").get("binaryData") or {}
     if filename is None and document not in waiting:
