@@ -25,6 +25,57 @@ _COMMENTED_CONSTANT = re.compile(r"^((?:#: .*\n)+)(\w+) = ", re.MULTILINE)
 Descriptions = Mapping[str, Mapping[str, str]]
 """The parts of each constant's comment by label, keyed by the value of the constant."""
 
+# The rules are in the operator: status/progress.py, status/proposals.py and status/kstatus.py.
+_DEPLOYMENTS = """\
+## When a deployment finishes or fails
+
+[Deployment tools](../operations/gitops.md#wait-for-a-deployment) wait while `Reconciling` is `True`, and fail when
+`Stalled` is `True`.
+
+| Change | Finished when |
+| --- | --- |
+| New World, or scaling | All validators vote, all gateways and observers are ready, and load balancers have addresses |
+| Rolling update | All pods are replaced and ready, and gateways and observers are in sync again |
+| Update that is held by `spec.updateStrategy` or waits for other Worlds | Immediately |
+| Key rotation | The new key signs. The overlap with the old key is not awaited |
+| Key revocation | All running nodes reject the key |
+| WorldModule | The module is active |
+| AgentKey | The key is assigned, or the agent is banned |
+| Hibernation, or suspension of a Validator | The pods have terminated |
+| Pause | Immediately, unless the World has started and is not ready, or a change of access is not in effect yet |
+
+Volume expansion is not awaited. Neither are settings that nodes reload without a restart, except those that
+`AccessApplied` covers. A change that needs offline signatures stays in progress until it is signed.
+
+A paused or hibernated World postpones a rotation. A revocation instead fails after five minutes, because the key is
+still trusted. A new AgentKey stays in progress until the World resumes.
+
+A hibernated World, its MembershipKeys, a suspended Validator, and a World that was created paused have no `Ready`
+condition, because the tools would wait forever for it to become `True`.
+
+### Grace periods of `Stalled`
+
+`Stalled` becomes `True` when a problem has outlasted its grace period, during which the condition is `Unknown`. An edit
+of the resource's `spec` starts a new grace period. The operator keeps retrying, and clears the condition when the
+problem ends.
+
+| Problem | Stalled after |
+| --- | --- |
+| An invalid manifest | Immediately |
+| The source of a WorldModule has an error | Immediately |
+| A WorldModule or AgentKey has drifted, or its proposal is rejected | Immediately |
+| The protocol version is too old for an AgentKey | Immediately |
+| An image cannot be pulled, or a node or canary pod crashes | 30 seconds |
+| A key or genesis module is missing, manifests contradict each other, or a change is refused | 30 seconds |
+| A MembershipKey is not in use, or revokes an unknown key ID | 30 seconds |
+| Any other fault of a WorldModule or AgentKey, such as a missing ConfigMap or a failed dry run | 30 seconds |
+| A pod cannot be scheduled, a validator is down, or blocks are lost | 5 minutes |
+| The TLS certificate is missing or unusable | 5 minutes |
+| The build pod of a WorldModule fails, for example because it is evicted | 5 minutes |
+| A WorldModule or AgentKey waits for approval, for signatures or for its World to be ready | Never |
+| Any other wait | 30 seconds after its [progress deadline](../operations/monitoring.md#progress-deadlines) |
+"""
+
 
 def page() -> str:
     """Return the whole page. Exit if a constant has no description."""
@@ -62,6 +113,7 @@ describes the status `True`. A condition is `Unknown` if no validator responds, 
 the manifests are invalid or the supervisor has failed.
 
 {types}
+{_DEPLOYMENTS}
 ## Reasons that need action
 
 {_action_table("Reason", with_action)}
