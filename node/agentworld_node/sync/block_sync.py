@@ -264,6 +264,8 @@ class Synchronizer:
         head is counted as ignored, but is not relayed.
         """
         try:
+            # A ban for other messages must not apply here. A node that is several epochs behind sees valid revocations
+            # as invalid, and would never catch up without the heads of their senders.
             if self.requester.scores.is_banned(peer_id, "head", monotonic_ms()):
                 return "rejected"
             head = decode(WorldHeadAnnounce, payload, limit=MAX_HEAD_BYTES)

@@ -3,6 +3,8 @@
 We ask the best peer first. If it fails, or takes longer than its usual response time, we also ask the next best peer,
 and use the first valid response. The outcomes update the peer scores: a slow or failing peer is put in backoff, and a
 peer that sends invalid data is banned.
+
+We do not ask many peers at once, because on a slow link all large responses would then time out.
 """
 
 from __future__ import annotations
