@@ -53,13 +53,15 @@ def batch_run(
 
     - ``parameters``: a list, tuple, set or range is swept, and any other value is passed to every run. To sweep
       a NumPy array, pass ``array.tolist()``. Each run gets its own copy of a value. ValueError is raised for an empty
-      list, for an iterator such as a generator, and for a value that cannot be copied.
+      list, for an iterator such as a generator, and for a value that cannot be copied. To pass a list or a tuple whole,
+      wrap it, as in ``[(20, 30)]``.
     - ``iterations``: each combination runs with the seeds 0 to ``iterations - 1``. A parameter named ``seed`` replaces
       these seeds, so each iteration then repeats the same run.
     - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
       in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
-      are the same. Its workers get the rule files from this process.
+      are the same. Its workers get the rule files from this process. Threads help only if the model waits for a remote
+      service. Several threads can fork the same world, but only one may act in each world.
     - ``progress``: show a progress bar with the number of finished runs. See ``progress_bar``.
     - ``results``: a directory that keeps each finished run. A run is skipped if the directory has its result for the
       same seed, parameters and code; docs/guides/experiments.md lists the code that is covered. Delete the directory
@@ -70,7 +72,8 @@ def batch_run(
 
     Warnings of worlds, such as RuleFailedWarning, are issued in the calling process, each with the first run that had
     it. A failed run does not stop the others. At the end, the error of the first failed run is raised with a note that
-    identifies the run. Its attribute ``finished_rows`` has the rows of all runs that succeeded.
+    identifies the run. Its attribute ``finished_rows`` has the rows of all runs that succeeded. After Ctrl-C, the
+    KeyboardInterrupt has that attribute too.
     """
     if executor is not None and number_processes != 1:
         raise ValueError("number_processes cannot be combined with an executor, which has its own number of workers")
