@@ -48,6 +48,13 @@ async def compare_(
     histories diverge, it then reads and verifies the latest state of each, and shows the differences as totals and as
     rows.
 
+    In JSON, `outcome` has these differences: `heights`, `state_roots`, `parts` and `more_keys`, or else `error`. It is
+    null if the states were not read. Pairs of values have the first source first. Each of up to 50 parts, such as the
+    agents or a table, has its name in `part`, the number of `differing` entries, and `differences`. These have `key`,
+    `path`, and the values `one` and `other` where they exist. `more` is true if --rows omits some. Except for a
+    module's state, a part also has the `counts` of its entries, and statistics of up to 20 fields in `numbers`.
+    `more_keys` counts the differing keys in further parts.
+
     Exit codes: 0 if the sources agree up to their last common height; 4 if they diverge or one of them is inconsistent;
     3 if a source does not respond; 1 if a source cannot be read; 2 for a usage error.
 
