@@ -6,6 +6,7 @@ import pytest
 
 from tests.effort import few_of
 from tests.simulation.bugs import BUGS, Bug
+from tests.simulation.nodes.bugs import BUGS as NODE_BUGS
 from tests.simulation.runner import SIMULATOR
 
 
@@ -14,3 +15,10 @@ from tests.simulation.runner import SIMULATOR
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"
+
+
+def test_every_bug_can_be_planted() -> None:
+    """Only `make long` searches for all bugs, so a patch of a renamed method would otherwise stay unnoticed."""
+    for bug in (*BUGS, *NODE_BUGS):
+        with pytest.MonkeyPatch.context() as patch:
+            bug.patch(patch)

@@ -37,6 +37,7 @@ from agentworld_node.consensus import executor
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gateway import GatewayRole
+from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.mempool_file import MempoolFile
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.lease.handover import Handover
@@ -225,7 +226,7 @@ def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_repeat_actions(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(GatewayRole, "_select_for_repeat", lambda _self, _now: [])
+    patch.setattr(OwnActions, "_select_for_repeat", lambda *_: [])
 
 
 def take_actions_unchecked(patch: pytest.MonkeyPatch) -> None:
