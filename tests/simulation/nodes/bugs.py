@@ -37,8 +37,8 @@ from agentworld_node.consensus import executor
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gateway import GatewayRole
-from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.mempool_file import MempoolFile
+from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.lease.handover import Handover
 from agentworld_node.ledger import ledger as node_ledger
