@@ -88,7 +88,8 @@ EVENT_DESCRIPTIONS = {
         "The uploaded pieces of a module's code were discarded, because they do not match the artifact's hash."
     ),
     "artifact.removed": (
-        "A module's code was removed, either by governance or to [free space](actions.md#governance-actions) for other code."
+        "A module's code was removed, either by governance or to [free space](actions.md#governance-actions) for "
+        "other code."
     ),
     "proposal.created": "A governance proposal was created.",
     "proposal.shadowed": "The dry run of a proposal has finished, with the result in `report`.",
