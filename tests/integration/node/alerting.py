@@ -84,7 +84,7 @@ async def deliver(path: Path, url: str) -> None:
             sinks=(SinkSpec(webhook=WebSink(url=url)),),
         ),
     )
-    content = NodeSettings(revocation=spec, replay=RedeliverySpec(interval_ms=100), secrets_folder=str(path))
+    content = NodeSettings(revocation=spec, replay=RedeliverySpec(interval_ms=100), secrets_folder=str(path.parent))
     settings = SettingsFile("", read_settings, initial=content)
 
     def find(_spec: RevocationSpec, _told: object) -> list[Finding]:
