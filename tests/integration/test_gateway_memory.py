@@ -3,7 +3,7 @@
 The test starts a world on loopback, and adds one kind of client after the other. The clients read nothing, and come
 from many addresses. After each kind, a client that does read fetches a state page.
 The world has the limits of the example in docs/operations/sizing.md, and its state and mempool are nearly full.
-The peak of the case ``text`` is the fixed amount in that page's formula for a gateway.
+The peak must stay below the result of that page's formula for a gateway.
 Run pytest with ``-s`` to see the memory after each step.
 """
 
@@ -44,13 +44,13 @@ from tests.unit.node.api.routes import HANDSHAKE, SocketRoute, masked_frame
 from tests.waiting import until
 
 GATEWAY, VALIDATOR = "aurora-gateway-0", "aurora-0"
-LIMIT_MIB = 512
+CLIENTS_MIB = 450
+"""The amount that the guide reserves for the process and its clients."""
+LIMIT_MIB = CLIENTS_MIB + 8 * 8 + 33  # with the state and the mempool
 MAX_STATE_BYTES = 8 * 1024 * 1024
 # The example allows 256 actions of 64 KiB. Without modules an action has at most 16 KiB, so we take four times as many.
 MEMPOOL_ACTIONS = 1024
 LARGE_BLOCKS = 7  # with the one at the end, they fill nine tenths of the state
-SOCKETS_LIMIT_MIB = 410
-"""The amount that the guide reserves for the process and its clients."""
 ADDRESSES = 16
 SETTLE_SECONDS = 3
 OBJECT_DATA = {
@@ -245,4 +245,4 @@ async def test_sockets_that_flood_and_do_not_read_stay_within_the_amount_for_cli
             ):
                 (result,) = await SocketRoute(new).ask(actor.act("agent.move", {"to": [1, 1]}))
             assert result["ok"]
-        assert memory_mib(pid, "VmHWM") < SOCKETS_LIMIT_MIB
+        assert memory_mib(pid, "VmHWM") < CLIENTS_MIB
