@@ -46,6 +46,8 @@ def test_operator_failover_and_chart_upgrade_restart_no_pods_and_fail_no_actions
         pair.wait("a new one works", lambda: leader(pair) not in ("", frozen))
         pair.namespace.patch("aw", "pair", {"validators": {"replicas": 4}})
         pair.wait("it does what is asked", lambda: pair.status["validators"]["summary"] == "4/4")
+        # The fifth validator leaves the membership first. The final comparison of the chains must not find its pod.
+        pair.wait("the fifth pod is gone", lambda: len(pair.validators()) == 4)
         after = pair.pod_identities()
     assert traffic.refused == []
     assert after == {name: pod for name, pod in before.items() if name in after}
