@@ -89,8 +89,8 @@ async def submit(
     message.send and mailbox.clear. Modules add more, and `--help KIND` shows the fields of each. Without --key, a new
     agent is registered first.
 
-    In NAME=VALUE, the value is parsed as JSON if it looks like JSON and the field is not a string. Any other value is a
-    string.
+    In NAME=VALUE, a value that looks like JSON, or like Python's True, False or None, is parsed unless the field is
+    declared as a string. Any other value is a string.
 
     The status of a receipt is pooled or committed; only committed is final. Exits with code 1 if an action is refused.
     Exits with code 3 if an action is not committed in time or the gateway does not respond, and then prints the --nonce
