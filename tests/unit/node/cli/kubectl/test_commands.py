@@ -343,7 +343,7 @@ def test_plugin_entry_point_runs() -> None:
     command = f"import sys; sys.argv[0] = 'kubectl-agentworld'; from {module} import {function}; {function}()"
     shown = python("-c", command, "--help")
     assert shown.returncode == 0, shown.stderr
-    assert "Usage: kubectl-agentworld" in shown.stdout
+    assert "Usage: kubectl agentworld" in shown.stdout
     assert {"status", "leader", "restart", "logs"} <= set(shown.stdout.split())
 
 
