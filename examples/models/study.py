@@ -167,6 +167,8 @@ async def run(options: argparse.Namespace) -> None:
 
         async def ask(agent: str, request: dict[str, Any]) -> dict[str, Any]:
             reply = await request_answer(http, options.url, {"model": options.model, **request})
+            if key and "error" in reply:  # servers quote a key that they reject, and redact() misses a short one
+                reply["error"] = reply["error"].replace(key, "[redacted]")
             # The transcript stores no credentials, so a rerun could not repeat a call that had them.
             return {name: redact(value) if isinstance(value, str) else value for name, value in reply.items()}
 

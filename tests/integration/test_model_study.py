@@ -21,7 +21,7 @@ from tests.readme import ROOT
 pytestmark = pytest.mark.slow
 
 STUDY = ROOT / "examples" / "models" / "study.py"
-KEY = "key-of-the-scripted-model"
+KEY = "k3y-7ch"  # shorter than the keys that a note finds by itself
 OUTCOMES = ("acted", "abstained", "invalid", "refused", "timeout", "error")
 
 
