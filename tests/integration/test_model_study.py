@@ -21,7 +21,7 @@ from tests.readme import ROOT
 pytestmark = pytest.mark.slow
 
 STUDY = ROOT / "examples" / "models" / "study.py"
-KEY = "k3y-7ch"  # shorter than the keys that a note finds by itself
+KEY = "k3y-7ch"  # too short for redact(), so the study must remove it
 OUTCOMES = ("acted", "abstained", "invalid", "refused", "timeout", "error")
 
 
