@@ -18,7 +18,8 @@ use crate::cbor::{Abort, FastResult};
 use crate::speculation::Speculation;
 
 /// The wasmtime version whose C headers the declarations below follow, and the sizes of the structures that it fills.
-const SUPPORTED_ABI: (&str, [usize; 3]) = ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
+const SUPPORTED_ABI: (&str, [usize; 4]) =
+    ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>(), size_of::<TypedValue>()]);
 /// The trap code of a call that ran past its epoch deadline.
 const TRAP_INTERRUPT: u8 = 10;
 
@@ -29,9 +30,15 @@ const MAX_TABLE_ELEMENTS: i64 = 20_000;
 /// Only this many bytes of a key are copied, one more than the longest valid key. It must match `host.py`.
 const MAX_COPIED_KEY_BYTES: usize = 113;
 
+// These must equal the constants in `instrumentation.py`.
+const FUEL_EXPORT: &str = "agentworld:fuel";
+const REFUSED_PAGES_EXPORT: &str = "agentworld:refused_pages";
+const START_EXPORT: &str = "agentworld:start";
+const NEVER_REFUSED: i64 = 1 << 62;
+
 pub type Pointer = *mut c_void;
 type Instance = [u64; 2];
-/// Wasmtime's handle of an exported function or memory.
+/// Wasmtime's handle of an exported function, memory or global.
 type Item = [u64; 3];
 
 #[repr(C)]
@@ -48,6 +55,16 @@ union Value {
     i64: u64,
     all: [u64; 2],
 }
+
+/// The value of a global. Only those of type i64 are accessed.
+#[repr(C)]
+#[derive(Default)]
+struct TypedValue {
+    kind: u8,
+    i64: i64,
+    rest: [u64; 2],
+}
+const KIND_I64: u8 = 1;
 
 /// Declares `Wasmtime`, a table of C function pointers, and a constructor that resolves them by name.
 macro_rules! functions {
@@ -85,6 +102,8 @@ functions! {
     wasmtime_instance_pre_instantiate(Pointer, Pointer, *mut Instance, *mut Pointer) -> Pointer;
     wasmtime_instance_export_get(Pointer, *const Instance, *const u8, usize, *mut Export) -> bool;
     wasmtime_func_call_unchecked(Pointer, *const Item, *mut Value, usize, *mut Pointer) -> Pointer;
+    wasmtime_global_get(Pointer, *const Item, *mut TypedValue);
+    wasmtime_global_set(Pointer, *const Item, *const TypedValue) -> Pointer;
     wasmtime_memory_data(Pointer, *const Item) -> *mut u8;
     wasmtime_memory_data_size(Pointer, *const Item) -> usize;
     wasmtime_error_delete(Pointer);
@@ -100,7 +119,7 @@ pub static WASMTIME: OnceLock<Wasmtime> = OnceLock::new();
 /// Returns None if the version or the structure sizes differ from `SUPPORTED_ABI`. The linker must define the callback
 /// as `agentworld.read` and `agentworld.scan`, with the address of Python's own callback as its data.
 #[pyfunction]
-pub fn use_wasmtime(version: &str, sizes: [usize; 3], address_of: &Bound<'_, PyAny>) -> PyResult<Option<usize>> {
+pub fn use_wasmtime(version: &str, sizes: [usize; 4], address_of: &Bound<'_, PyAny>) -> PyResult<Option<usize>> {
     if (version, sizes) != SUPPORTED_ABI {
         return Ok(None);
     }
@@ -116,6 +135,7 @@ pub struct ModuleCall {
     input: PyBackedBytes,
     limits: CallLimits,
     world: Option<Py<PyAny>>,
+    instrumented: bool,
 }
 
 #[derive(FromPyObject)]
@@ -182,16 +202,18 @@ impl Wasmtime {
         input: &[u8],
         ticks: &mut u64,
     ) -> FastResult<(Vec<u8>, u64)> {
-        let ModuleCall { entry, limits, .. } = access.call;
-        let (mut instance, mut trap, mut fuel_left) = (Instance::default(), null_mut(), 0);
+        let ModuleCall { entry, limits, instrumented, .. } = access.call;
+        let (mut instance, mut trap) = (Instance::default(), null_mut());
         let mut values = [Value { all: [0; 2] }; 2];
-        // SAFETY: all pointers refer to data in this store or on this stack. `values` matches the signatures of `alloc`
-        // and of the entry point, and is fully initialized.
+        // SAFETY: all pointers refer to data in this store or on this stack. `values` matches the signatures of `alloc`,
+        // the entry point and the start function, and is fully initialized.
         unsafe {
             let context = (self.wasmtime_store_context)(store);
             (self.wasmtime_store_limiter)(store, limits.memory_bytes, MAX_TABLE_ELEMENTS, 1, 1, 1);
-            // Wasmtime checks the fuel only now and then. With one extra unit, an overrun is still visible at the end.
-            self.check((self.wasmtime_context_set_fuel)(context, limits.fuel + 1), trap, ticks)?;
+            if !instrumented {
+                // Wasmtime checks the fuel only now and then. With one extra unit, an overrun is visible at the end.
+                self.check((self.wasmtime_context_set_fuel)(context, limits.fuel + 1), trap, ticks)?;
+            }
             (self.wasmtime_context_set_epoch_deadline)(context, *ticks);
             let error = (self.wasmtime_instance_pre_instantiate)(linked, context, &mut instance, &mut trap);
             self.check(error, trap, ticks)?;
@@ -201,11 +223,19 @@ impl Wasmtime {
                     (self.wasmtime_instance_export_get)(context, &instance, name.as_ptr(), name.len(), &mut export);
                 if exists { Ok(export.item) } else { Err(Abort::Fallback) }
             };
+            let fuel_counter = if *instrumented { Some(export(FUEL_EXPORT)?) } else { None };
+            if let Some(counter) = &fuel_counter {
+                let fuel = TypedValue { kind: KIND_I64, i64: limits.fuel as i64, ..Default::default() };
+                self.check((self.wasmtime_global_set)(context, counter, &fuel), trap, ticks)?;
+            }
             let mut enter = |name: &str, values: &mut [Value; 2]| {
                 let function = export(name)?;
                 let error = (self.wasmtime_func_call_unchecked)(context, &function, values.as_mut_ptr(), 2, &mut trap);
                 self.check(error, trap, ticks)
             };
+            if *instrumented && export(START_EXPORT).is_ok() {
+                enter(START_EXPORT, &mut values)?;
+            }
             let memory = export("memory")?;
             access.memory.set(Some(memory));
 
@@ -217,14 +247,31 @@ impl Wasmtime {
             values[1].i32 = input.len() as u32;
             enter(entry, &mut values)?;
 
-            self.check((self.wasmtime_context_get_fuel)(context, &mut fuel_left), null_mut(), ticks)?;
-            let fuel_used = limits.fuel + 1 - fuel_left + access.charged.get();
+            let fuel_left = if let Some(counter) = &fuel_counter {
+                if self.read_global(context, &export(REFUSED_PAGES_EXPORT)?) != NEVER_REFUSED {
+                    return Err(Abort::Fallback);
+                }
+                self.read_global(context, counter)
+            } else {
+                let mut tank = 0;
+                self.check((self.wasmtime_context_get_fuel)(context, &mut tank), null_mut(), ticks)?;
+                tank as i64 - 1
+            };
+            let fuel_used = (limits.fuel as i64 - fuel_left) as u64 + access.charged.get();
             let (address, length) = ((values[0].i64 >> 32) as u32, values[0].i64 as u32 as usize);
             if fuel_used > limits.fuel || length > limits.output_bytes {
                 return Err(Abort::Fallback);
             }
             Ok((slice_of(self.memory(context, &memory), address, length)?.to_vec(), fuel_used))
         }
+    }
+
+    /// Returns the value of a global, which must have the type i64.
+    unsafe fn read_global(&self, context: Pointer, global: &Item) -> i64 {
+        let mut value = TypedValue::default();
+        // SAFETY: the global belongs to the context's store, and `value` has the size that wasmtime writes.
+        unsafe { (self.wasmtime_global_get)(context, global, &mut value) };
+        value.i64
     }
 
     /// Deletes an error or a trap, if there is one, and then falls back. Sets `ticks` to 0 if the call timed out.

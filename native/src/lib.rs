@@ -23,7 +23,7 @@ mod writing;
 
 /// The version of the interface to Python. Increment it with every change to a function that `agentworld_core.native`
 /// calls, because that module uses the extension only if its own number is the same.
-const INTERFACE: u32 = 10;
+const INTERFACE: u32 = 11;
 
 #[pymodule]
 fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -22,7 +22,12 @@ from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.execution import MAX_CASCADE
-from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, fuel_limit_of
+from agentworld_core.world.modules.fuel import (
+    MAX_FUEL_LIMIT,
+    MAX_LARGE_FUEL_LIMIT,
+    MAX_LARGE_MEMORY_BYTES,
+    fuel_limit_of,
+)
 from agentworld_core.world.modules.output import ACTION, kinds_of
 from agentworld_core.world.modules.rule_schema import rules_triggered_by
 from agentworld_core.world.tree import Tree
@@ -102,7 +107,10 @@ class Reporter:
         if failure.detail:
             text += f": {failure.detail}"
         if "MemoryError" in failure.detail:
-            text += "; a call frees no memory until it ends, so do less at once, or in parts at beats"
+            text += (
+                f"; a higher fuel_limit gives a call more memory: up to 64 MiB, and above {MAX_FUEL_LIMIT:_} up to "
+                f"{MAX_LARGE_MEMORY_BYTES >> 30} GiB"
+            )
         if _LINE_NUMBER.search(failure.detail) or failure.module_id not in self._scripts:
             return text
         # Most limits are checked after the call, so the interpreter cannot name a line. The kernel names the rule only
@@ -113,13 +121,22 @@ class Reporter:
         return text + self._rule_names[key]
 
 
+def exceeds_fuel_or_memory(code: str, detail: str) -> bool:
+    """Return whether a call has failed at a limit that rules in CPython do not have."""
+    return code in ("out_of_fuel", "step_limit_exceeded") or "MemoryError" in detail
+
+
 def find_limit_remedy(failures: Sequence[RuleFailure], tree: Tree) -> str | None:
     """Return the remedy if a replay has failed at a limit that rules in CPython do not have, and None otherwise."""
-    is_out_of_fuel = any(failure.code in ("out_of_fuel", "step_limit_exceeded") for failure in failures)
-    if not is_out_of_fuel and not any("MemoryError" in failure.detail for failure in failures):
+    if not any(exceeds_fuel_or_memory(failure.code, failure.detail) for failure in failures):
         return None
+    return describe_limit_remedy(tree)
+
+
+def describe_limit_remedy(tree: Tree) -> str:
+    """Return the remedy for a replay that has run out of fuel or memory. ``tree`` is a state of the replay."""
     cause, limit = "rules in CPython have no limit on fuel or memory", fuel_limit_of(tree)
-    if limit < MAX_FUEL_LIMIT:
+    if limit < MAX_LARGE_FUEL_LIMIT:
         return f"{cause}, so repeat the run with a fuel_limit above {limit:_}"
     return f"{cause}, and fuel_limit cannot be higher; do less in one call, such as a part of the agents at each beat"
 

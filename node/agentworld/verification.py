@@ -3,16 +3,23 @@
 The replay is an ordinary signed chain from the same genesis. It splits a large step into several blocks, so heights,
 event ids and the events that only mark a block are not compared. Neither is the text of a rule's failure, because
 CPython and MicroPython word their errors differently.
+
+A fast run has no fuel, so its program never learns that the default fuel limit is too low. A replay that differs is
+therefore repeated from a genesis with the highest limit. The default is tried first, because the replay then has the
+same state root as a run that is not fast. A loop may be endless only in the kernel, and would need hours to reach the
+highest limit. The second replay is therefore abandoned once a step takes far longer than any step of the run did.
 """
 
 from __future__ import annotations
 
+import dataclasses
+import time
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import Any, ClassVar
 
 from agentworld.chain import MemoryChain
-from agentworld.failures import Reporter, find_limit_remedy
+from agentworld.failures import Reporter, describe_limit_remedy, exceeds_fuel_or_memory, find_limit_remedy
 from agentworld.fast.actions import to_signed
 from agentworld.fast.chain import FastChain
 from agentworld.fast.scripts import FastSandbox
@@ -21,20 +28,35 @@ from agentworld_client.audit.export import ExportReport
 from agentworld_client.description import description_of
 from agentworld_client.events import module_state
 from agentworld_client.rule_failures import RuleFailure
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.visibility import PlayerState
 from agentworld_core.codec import decode_value, encode_nested
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, TimedSandbox
 from agentworld_core.ledger.fork_state import agent_keys_of
-from agentworld_core.messages import ActionEnvelope, Receipt, WorldEvent
-from agentworld_core.signing import Signer
+from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, WorldEvent
+from agentworld_core.signing import Signer, add_signature
 from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED, STEP_STARTED
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_EMITTED, MODULE_STATE_UPDATED
+from agentworld_core.world.modules.fuel import (
+    IN_PROCESS_FUEL_LIMIT,
+    MAX_FUEL_LIMIT,
+    MAX_LARGE_FUEL_LIMIT,
+    fuel_limit_of,
+    is_large,
+)
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.views import MAX_VIEW_FUEL
+from agentworld_core.world.state import read_rules
+from agentworld_core.world.tree import Tree
 
 _COMPARED_PREFIXES = (b"modstate/", b"row/", b"rows/", b"agent/", b"left/", b"near/", b"object/", b"nonce/", b"draws/")
 _MAX_SHOWN_CHARACTERS = 200
+MIN_STEP_MS = 15_000
+MAX_SLOWDOWN = 200
+"""How many times slower than the fast mode the kernel may be in the second replay. It is usually 5 to 15 times."""
+_CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.process_time_ns() // 1_000_000)
 
 
 class RunDiffers(AgentWorldError):
@@ -78,16 +100,49 @@ class _Collector(Reporter):
         """Do nothing, because undelivered events are no difference by themselves."""
 
 
-def replay(run: MemoryChain, signer: Signer, engine: Sandbox | None, *, progress: bool) -> MemoryChain:
-    """Execute the actions of a run in a new signed chain, and return it. Raises RunDiffers at the first difference."""
+def replay(
+    run: MemoryChain, signer: Signer, engine: Sandbox | None, *, progress: bool, governor: Signer | None = None
+) -> MemoryChain:
+    """Execute the actions of a run in a new signed chain, and return it. Raises RunDiffers at the first difference.
+
+    ``governor`` has signed the genesis. Without it, the fuel limit is never raised.
+    """
     if isinstance(run, FastChain) and not run.record:
         raise NotAvailable("a world with record=False cannot be verified", remedy="repeat the run with record=True")
+    try:
+        return _replay_from(run.genesis, run, signer, engine, progress=progress)
+    except RunDiffers as error:
+        # The cause may be a limit even if no failure is reported: rules that exceed it together are retried one by one.
+        if governor is None or not isinstance(run, FastChain) or fuel_limit_of(run.state.tree) != IN_PROCESS_FUEL_LIMIT:
+            raise
+        first_error, step_ms = error, MIN_STEP_MS + round(MAX_SLOWDOWN * 1000 * run.slowest_block_seconds)
+    parameters = dataclasses.replace(run.genesis.parameters, fuel_limit=MAX_LARGE_FUEL_LIMIT)
+    genesis = add_signature(dataclasses.replace(run.genesis, parameters=parameters, signatures=()), governor)
+    try:
+        return _replay_from(genesis, run, signer, engine, progress=progress, step_ms=step_ms)
+    except DeadlineExceeded:
+        raise first_error from None
+
+
+def _replay_from(
+    genesis: Genesis,
+    run: MemoryChain,
+    signer: Signer,
+    engine: Sandbox | None,
+    *,
+    progress: bool,
+    step_ms: int | None = None,
+) -> MemoryChain:
+    """Replay a run from a genesis. Raises DeadlineExceeded if the modules need more than ``step_ms`` for one step."""
     collector = _Collector()
-    kernel = MemoryChain(run.genesis, signer, engine, reporter=collector)
+    timed = None if engine is None or step_ms is None else TimedSandbox(engine)
+    kernel = MemoryChain(genesis, signer, timed or engine, reporter=collector)
     for bundle, events, receipts in progress_bar(run.blocks, "blocks") if progress else run.blocks:
         height, first_block = bundle.block.height, len(kernel.blocks)
         actions = [*map(to_signed, run.actions_at(height) if isinstance(run, FastChain) else bundle.batch.actions)]
         collector.failures = []
+        if timed is not None and step_ms is not None:
+            timed.deadline = Deadline(_CLOCK, step_ms, min_cpu_ms=step_ms)
         replayed_receipts = kernel.commit(actions, time_ms=bundle.block.timestamp_ms)
         replayed_events = [event for _, block_events, _ in kernel.blocks[first_block:] for event in block_events]
         ours, theirs = _outline(actions, receipts, events), _outline(actions, replayed_receipts, replayed_events)
@@ -96,7 +151,9 @@ def replay(run: MemoryChain, signer: Signer, engine: Sandbox | None, *, progress
                 action_id = "" if action is None else action.action_id
                 failures = [failure for failure in collector.failures if failure.action_id == action_id]
                 place = "before the actions" if action is None else f"in {action.action_kind} of {action.actor_id}"
-                raise _build_error(run, height, f"{place}, {difference}", failures)
+                limit_remedy = find_limit_remedy(failures, kernel.state.tree)
+                raise _build_error(run, height, f"{place}, {difference}", failures, limit_remedy=limit_remedy)
+    kernel.state = dataclasses.replace(kernel.state, sandbox=engine)
     if difference := _compare_states(run, kernel):
         raise _build_error(run, run.state.height, difference, [])
     _check_views(run, kernel)
@@ -177,9 +234,15 @@ def _check_views(run: MemoryChain, kernel: MemoryChain) -> None:
         for module_id, text in failures.items():
             difference += f"\nIn the kernel, the view of {module_id} fails with {text}"
         error = _build_error(run, run.state.height, difference, [])
-        if any(text.startswith("out_of_fuel") for text in failures.values()):
-            error.remedy = f"a view has at most {MAX_VIEW_FUEL:_} fuel, which fuel_limit does not raise; do less in it"
+        if any(exceeds_fuel_or_memory(text.partition(":")[0], text) for text in failures.values()):
+            error.remedy = _describe_view_remedy(kernel.state.tree)
         raise error
+
+
+def _describe_view_remedy(tree: Tree) -> str:
+    if is_large(fuel_limit_of(tree), read_rules(tree)):
+        return describe_limit_remedy(tree)
+    return f"a view has at most {MAX_VIEW_FUEL:_} fuel; do less in it, or pass a fuel_limit above {MAX_FUEL_LIMIT:_}"
 
 
 def _is_same(value: Any, other: Any) -> bool:
@@ -204,7 +267,9 @@ def _describe(name: str, ours: Any, theirs: Any) -> str:
     return f"{name}{f' at {path}' if path else ''} is {shown[0]} in this run, but {shown[1]} in the kernel"
 
 
-def _build_error(run: MemoryChain, height: int, difference: str, failures: Sequence[RuleFailure]) -> RunDiffers:
+def _build_error(
+    run: MemoryChain, height: int, difference: str, failures: Sequence[RuleFailure], *, limit_remedy: str | None = None
+) -> RunDiffers:
     """Return the error for a difference, with its likely cause. ``failures`` are those of the replay at that place."""
     message = f"at height {height}, {difference}"
     if failures:
@@ -212,13 +277,15 @@ def _build_error(run: MemoryChain, height: int, difference: str, failures: Seque
     sandbox = run.state.sandbox
     scripts = sandbox.scripts.values() if isinstance(sandbox, FastSandbox) else ()
     changed = [name for script in scripts for name in script.changed_globals()]
-    if limit_remedy := find_limit_remedy(failures, run.state.tree):
-        remedy = limit_remedy
-    elif changed:
+    if changed:
         remedy = (
             f"the rules have changed a global variable ({', '.join(changed)}), which a real world resets after each "
             "call; keep this data in the state or in rows"
         )
+        if limit_remedy:
+            remedy += f". If that is not the cause: {limit_remedy}"
+    elif limit_remedy:
+        remedy = limit_remedy
     else:
         remedy = (
             "check that the rules keep no data between calls outside the state and rows, and that they depend neither "

@@ -137,7 +137,9 @@ TOPICS = (
     "consensus.preview",
     "consensus.proposal",
     "consensus.offer",
+    "consensus.outline",
     "consensus.omissions",
+    "consensus.disputes",
     "consensus.vote",
     "consensus.evidence",
 )

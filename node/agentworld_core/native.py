@@ -23,7 +23,7 @@ else:
     _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
-INTERFACE = 10
+INTERFACE = 11
 _ACTION_SCHEMA_NUMBER = 1
 _SEED_BYTES = 32
 
@@ -147,8 +147,8 @@ def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str],
     """Bind the extension to the loaded wasmtime library, so that it can call modules directly.
 
     ``address_of`` resolves the name of a C function in that library. ``sizes`` are the sizes of its C structures for an
-    instance, an export and a value. Returns the address of the host function that modules must import, or None if the
-    extension is missing or does not support this wasmtime version.
+    instance, an export, a raw value and a typed one. Returns the address of the host function that modules must import,
+    or None if the extension is missing or does not support this wasmtime version.
     """
     address: int | None = None if library is None else library.use_wasmtime(version, sizes, address_of)
     return address

@@ -65,10 +65,10 @@ def decode_text(data: bytes, *, field: str) -> str:
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        if b"\0" in data:
+        if b"\0" in data or not encoding.startswith("utf-8"):
             problem = "is binary data or truncated text"
             raise InvalidField(problem, field=field, remedy="use a UTF-8 text file") from None
-        before = data[: error.start].decode("utf-8-sig")
+        before = data[: error.start].decode("utf-8-sig", errors="replace")
         position = format_position(before, len(before))
         problem = f"is not valid UTF-8: {position}: the file may use another encoding, such as Windows-1252"
         excerpt = before.rpartition("\n")[2][-_MAX_EXCERPT_LENGTH:] + "\N{REPLACEMENT CHARACTER}"

@@ -39,7 +39,7 @@ def user_cache_folder() -> Path | None:
     ``sudo`` with the caller's HOME. That user could replace our directory, and could not use it afterwards.
     """
     base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    if not os.path.isabs(base):
+    if not os.path.isabs(base) or not _has_owners():
         return None
     folder = Path(base, "agentworld", "native-modules")
     try:
@@ -69,6 +69,8 @@ class MachineCodeCache:
         If the existing path is unusable, for example because another user owns it, it is renamed and a new directory is
         tried.
         """
+        if not _has_owners():
+            return None
         for is_first_attempt in (True, False):
             try:
                 return cls(directory, engine_id=engine_id, limit_bytes=limit_bytes)
@@ -145,6 +147,11 @@ class MachineCodeCache:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
             total -= status.st_size
+
+
+def _has_owners() -> bool:
+    """Return whether the owner of a file can be checked. On Windows it cannot, so no machine code is cached there."""
+    return hasattr(os, "geteuid")
 
 
 def _secure_directory(directory: Path) -> None:

@@ -17,12 +17,20 @@ from wasmtime import _bindings as native
 from wasmtime._ffi import dll
 
 from agentworld_core.native import use_wasmtime
-from agentworld_core.world.modules.sandbox import HOST_FUNCTIONS, PAGE_BYTES, READ_FUEL, CallFailed, Readable
+from agentworld_core.world.modules.sandbox import (
+    HOST_FUNCTIONS,
+    PAGE_BYTES,
+    READ_FUEL,
+    CallFailed,
+    Readable,
+    SandboxFault,
+)
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _Callback = ctypes.CFUNCTYPE(c_size_t, c_void_p, c_void_p, c_void_p, c_size_t)
 _NO_FINALIZER = ctypes.cast(0, ctypes.CFUNCTYPE(None, c_void_p))
 _current = threading.local()
+_SPARE_FRAMES = 20
 _MAX_COPIED_KEY_BYTES = MAX_KEY_BYTES + 1
 """Only this many bytes of a key are copied.
 
@@ -123,6 +131,23 @@ class _NoWorld:
 _NO_WORLD = _NoWorld()
 
 
+def check_python_stack() -> None:
+    """Raise SandboxFault if this thread is too close to Python's recursion limit for a call through ctypes.
+
+    A callback that could not even handle its RecursionError would return an undefined pointer to wasmtime.
+    """
+    try:
+        _descend(_SPARE_FRAMES)
+    except RecursionError as error:
+        remedy = "call the world from a less deeply nested place, or raise sys.setrecursionlimit"
+        raise SandboxFault("this program is too close to Python's recursion limit", remedy=remedy) from error
+
+
+def _descend(frames: int) -> None:
+    if frames:
+        _descend(frames - 1)
+
+
 def clear_current_call() -> None:
     """Drop this thread's reference to the finished call, because another instance will reuse its memory."""
     _current.access = None
@@ -156,7 +181,7 @@ def address_of(pointer: Any) -> int:
 
 _RUST_CALLBACK = use_wasmtime(
     metadata.version("wasmtime"),
-    [sizeof(kind) for kind in (native.wasmtime_instance_t, native.wasmtime_extern_t, native.wasmtime_val_raw_t)],
+    [sizeof(getattr(native, f"wasmtime_{name}_t")) for name in ("instance", "extern", "val_raw", "val")],
     lambda name: address_of(getattr(dll, name)),
 )
 """The address of the Rust extension's host callback, or None if the extension cannot be used.

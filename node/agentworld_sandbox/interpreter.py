@@ -12,6 +12,7 @@ import wasmtime
 
 from agentworld_core.hashing import content_id
 from agentworld_sandbox.cache import MachineCodeCache, user_cache_folder
+from agentworld_sandbox.engine import compiling
 from agentworld_sandbox.sandbox import DISK_CACHE_BYTES
 
 _SETTINGS = {
@@ -37,7 +38,8 @@ def load_interpreter() -> tuple[wasmtime.Engine, wasmtime.Module, bytes]:
         # Machines with different CPUs may share a home directory. wasmtime then refuses the code, and we replace it.
         with contextlib.suppress(wasmtime.WasmtimeError):
             return engine, wasmtime.Module.deserialize(engine, machine_code), code
-    module = wasmtime.Module(engine, code)
+    with compiling():
+        module = wasmtime.Module(engine, code)
     if cache:
         cache.put(artifact, bytes(module.serialize()))
     return engine, module, code

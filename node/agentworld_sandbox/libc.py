@@ -16,18 +16,21 @@ import wasmtime
 from wasmtime import _bindings as native
 
 from agentworld_core.world.modules.sandbox import SandboxFault
+from agentworld_sandbox.engine import compiling
+from agentworld_sandbox.thread_stack import run_with_large_stack
 
 
 @functools.cache
 def _instantiate() -> tuple[wasmtime.Store, wasmtime.Instance]:
     store = wasmtime.Store()
-    module = wasmtime.Module(store.engine, Path(__file__).with_name("libc.wasm").read_bytes())
-    return store, wasmtime.Instance(store, module, [])
+    with compiling():
+        module = wasmtime.Module(store.engine, Path(__file__).with_name("libc.wasm").read_bytes())
+        return store, wasmtime.Instance(store, module, [])
 
 
 def load_function(name: str) -> Callable[..., Any]:
     """Return an export as a function of one or two numbers. All exports share one instance, so call one at a time."""
-    store, instance = _instantiate()
+    store, instance = run_with_large_stack(_instantiate)
     export: Any = instance.exports(store)[name]
     values = (native.wasmtime_val_raw_t * 2)()
     number_type: Any = ctypes.c_double if export.type(store).results[0] == wasmtime.ValType.f64() else ctypes.c_int32

@@ -1,10 +1,11 @@
 /* The MicroPython configuration for rules: the language and its built-in types, without any access to the host. */
 #include <port/mpconfigport_common.h>
+#include "heap.h"
 
 #define MICROPY_CONFIG_ROM_LEVEL (MICROPY_CONFIG_ROM_LEVEL_EXTRA_FEATURES)
 #define MICROPY_ENABLE_COMPILER (1)
 #define MICROPY_ENABLE_EXTERNAL_IMPORT (1) /* only of the files that the build registers */
-#define MICROPY_ENABLE_GC (0)              /* calls are too short to need garbage collection */
+#define MICROPY_ENABLE_GC (0)              /* heap.c has its own collector */
 #define MICROPY_ENABLE_FINALISER (0)
 #define MICROPY_QSTR_BYTES_IN_HASH (2)
 #define MICROPY_NLR_SETJMP (1)

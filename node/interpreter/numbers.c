@@ -364,7 +364,9 @@ mp_obj_t rules_sum(size_t n_args, const mp_obj_t *args, mp_map_t *kwargs) {
   mp_obj_iter_buf_t iter_buf;
   mp_obj_t items = mp_getiter(args[0], &iter_buf);
   double compensation = 0;
+  RULES_SCOPE();
   while ((item = mp_iternext(items)) != MP_OBJ_STOP_ITERATION) {
+    RULES_COLLECT(total, item);
     if (mp_obj_is_float(total) && mp_obj_is_float(item)) {
       double a = mp_obj_get_float(total), b = mp_obj_get_float(item), sum = a + b;
       compensation += fabs(a) >= fabs(b) ? a - sum + b : b - sum + a;

@@ -28,62 +28,6 @@
 #define MAX_DEPTH 16 /* the nesting limit of agentworld_core.codec */
 #define MAX_KEY_BYTES 112 /* the key size limit of agentworld_core.world.tree */
 
-/* ---- A deterministic allocator: the same sequence of calls always returns the same addresses.
- *
- * Freed blocks go to one free list per size class. All other requests are served from the top of the heap. */
-
-extern unsigned char __heap_base;
-typedef struct block { struct block *next; } block;
-static uintptr_t heap_top, heap_end;
-static block *free_lists[96];
-
-/* Return the size class for an allocation: multiples of 16 up to 256 bytes, then four classes per power of two. */
-static int size_class(size_t size) {
-  if (size <= 256) return (int)((size + 15) >> 4);
-  int bits = 31 - __builtin_clz((unsigned)(size - 1));
-  return 17 + (bits - 8) * 4 + (int)(((size - 1) >> (bits - 2)) & 3);
-}
-static size_t class_size(int class) {
-  if (class <= 16) return (size_t)(class ? class : 1) << 4;
-  return (size_t)(5 + (class - 17) % 4) << (6 + (class - 17) / 4);
-}
-void *malloc(size_t size) {
-  if (size > 64u << 20) return NULL;
-  int class = size_class(size);
-  block *b = free_lists[class];
-  if (b) {
-    free_lists[class] = b->next;
-    return b;
-  }
-  size_t block_size = (class_size(class) + 8 + 15) & ~(size_t)15;
-  if (!heap_top) heap_top = ((uintptr_t)&__heap_base + 15) & ~15u, heap_end = __builtin_wasm_memory_size(0) << 16;
-  if (heap_top + block_size > heap_end) {
-    size_t pages = (heap_top + block_size - heap_end + 65535) >> 16;
-    if (__builtin_wasm_memory_grow(0, pages) == (size_t)-1) return NULL;
-    heap_end += pages << 16;
-  }
-  uint32_t *head = (uint32_t *)heap_top;
-  heap_top += block_size;
-  head[0] = (uint32_t)class;
-  return head + 2;
-}
-void free(void *p) {
-  if (!p) return;
-  uint32_t class = ((uint32_t *)p)[-2];
-  ((block *)p)->next = free_lists[class];
-  free_lists[class] = p;
-}
-void *realloc(void *p, size_t size) {
-  if (!p) return malloc(size);
-  size_t old_size = class_size((int)((uint32_t *)p)[-2]);
-  if (size <= old_size) return p;
-  void *larger = malloc(size);
-  if (!larger) return NULL;
-  memcpy(larger, p, old_size);
-  free(p);
-  return larger;
-}
-
 /* ---- Stubs for the operating system. A script's printed output is collected in memory. */
 
 typedef struct { uint8_t *data; uint32_t size, capacity; } writer;
@@ -194,8 +138,11 @@ static bool is_greater(const pair *a, const pair *b) { return is_less(b, a); }
 
 void rules_sort(mp_obj_t *items, size_t n, mp_obj_t key, bool reverse) {
   pair *pairs = m_new(pair, n + n / 2);
-  for (size_t i = 0; i < n; i++)
+  RULES_SCOPE();
+  for (size_t i = 0; i < n; i++) {
     pairs[i] = (pair){key == mp_const_none ? items[i] : mp_call_function_1(key, items[i]), items[i]};
+    RULES_COLLECT(NULL, NULL);
+  }
   sort(pairs, n, pairs + n, reverse ? is_greater : is_less);
   for (size_t i = 0; i < n; i++) items[i] = pairs[i].value;
   m_free(pairs);
@@ -450,6 +397,7 @@ FROM_HOST(scan) int32_t world_scan(const void *from, uint32_t size, const void *
 
 /* The cache, as two dicts by state key: the original encodings and the current values. None means a missing entry. */
 static mp_obj_t original_rows, current_rows;
+static mp_obj_t growths; /* the results of growth(), by the key prefix of each table whose length a rule has asked for */
 static uint8_t row_buffer[4096];
 static bool in_call;
 
@@ -507,6 +455,15 @@ static mp_obj_t look(mp_obj_t prefix, mp_obj_t name) {
   return cache_row(key, n < 0 ? NULL : into, n);
 }
 static MP_DEFINE_CONST_FUN_OBJ_2(look_obj, look);
+
+/* Return whether a state key has a value, including this call's changes. */
+static bool row_exists(mp_obj_t key) {
+  mp_map_elem_t *cached = mp_map_lookup(cache_map(&current_rows), key, MP_MAP_LOOKUP);
+  if (cached) return cached->value != mp_const_none;
+  size_t size;
+  const char *s = mp_obj_str_get_data(key, &size);
+  return world_read(s, size, row_buffer, 0) >= 0;
+}
 static mp_obj_t put_row(mp_obj_t prefix, mp_obj_t name, mp_obj_t value) {
   mp_obj_t key = join_key(prefix, name);
   size_t size;
@@ -514,7 +471,10 @@ static mp_obj_t put_row(mp_obj_t prefix, mp_obj_t name, mp_obj_t value) {
   if (key == MP_OBJ_NULL)
     mp_raise_msg_varg(&mp_type_ValueError, MP_ERROR_TEXT("a key of this table has at most %d bytes"),
                       MAX_KEY_BYTES - (int)size);
+  mp_map_elem_t *delta = growths ? mp_map_lookup(cache_map(&growths), prefix, MP_MAP_LOOKUP) : NULL;
+  mp_int_t change = delta ? (value != mp_const_none) - row_exists(key) : 0;
   cache_set(&current_rows, key, value);
+  if (change) delta->value = MP_OBJ_NEW_SMALL_INT(MP_OBJ_SMALL_INT_VALUE(delta->value) + change);
   return mp_const_none;
 }
 static MP_DEFINE_CONST_FUN_OBJ_3(put_row_obj, put_row);
@@ -550,27 +510,62 @@ static bool key_less(const pair *a, const pair *b) {
   return order ? order < 0 : a_size < b_size;
 }
 
+/* The cached entries that are not known to exist in the state, sorted by key. Each value is a position in the cache's
+ * table, which only grows. Without this index, a rule that reads a range for each agent would take quadratic time. */
+static struct { pair *entries; size_t count, seen; } unknown_rows;
+
+/* Return the position of the first of `n` sorted pairs whose key is not less than `key`. */
+static size_t find_position(const pair *pairs, size_t n, mp_obj_t key) {
+  size_t low = 0;
+  while (low < n) {
+    size_t middle = (low + n) / 2;
+    if (key_less(&pairs[middle], &(pair){key})) low = middle + 1;
+    else n = middle;
+  }
+  return low;
+}
+
+/* Add the entries that were cached since the last call to `unknown_rows`. */
+static void index_unknown_rows(const mp_map_t *map) {
+  if (unknown_rows.seen == map->used) return;
+  size_t unseen = map->used - unknown_rows.seen, n = 0;
+  pair *fresh = m_new(pair, unseen + unseen / 2);
+  for (size_t i = unknown_rows.seen; i < map->used; i++) {
+    mp_map_elem_t *original = mp_map_lookup(cache_map(&original_rows), map->table[i].key, MP_MAP_LOOKUP);
+    if (!original || original->value == mp_const_none) fresh[n++] = (pair){map->table[i].key, MP_OBJ_NEW_SMALL_INT(i)};
+  }
+  if (n) {
+    sort(fresh, n, fresh + n, key_less);
+    pair *entries = unknown_rows.entries = m_realloc(unknown_rows.entries, (unknown_rows.count + n) * sizeof(pair));
+    for (size_t left = n, end = unknown_rows.count; left; left--) {
+      size_t at = find_position(entries, end, fresh[left - 1].key);
+      memmove(entries + at + left, entries + at, (end - at) * sizeof(pair));
+      entries[at + left - 1] = fresh[left - 1];
+      end = at;
+    }
+  }
+  unknown_rows.count += n, unknown_rows.seen = map->used;
+  m_free(fresh);
+}
+
 /* Return the sorted keys in a range that this call has written and that are not known to exist in the state. */
 static mp_obj_t added(mp_obj_t from, mp_obj_t end) {
   mp_map_t *map = cache_map(&current_rows);
-  pair *pairs = m_new(pair, map->used + map->used / 2 + 1), first = {from}, last = {end};
-  size_t n = 0;
-  for (size_t i = 0; i < map->alloc; i++) {
-    if (!mp_map_slot_is_filled(map, i) || map->table[i].value == mp_const_none) continue;
-    pair row = {map->table[i].key, map->table[i].value};
-    if (key_less(&row, &first) || !key_less(&row, &last)) continue;
-    mp_map_elem_t *original = mp_map_lookup(cache_map(&original_rows), row.key, MP_MAP_LOOKUP);
-    if (!original || original->value == mp_const_none) pairs[n++] = row;
-  }
-  sort(pairs, n, pairs + n, key_less);
+  index_unknown_rows(map);
   mp_obj_t list = mp_obj_new_list(0, NULL);
-  for (size_t i = 0; i < n; i++) mp_obj_list_append(list, pairs[i].key);
+  const pair *entries = unknown_rows.entries;
+  size_t last = find_position(entries, unknown_rows.count, end);
+  for (size_t i = find_position(entries, last, from); i < last; i++)
+    if (map->table[MP_OBJ_SMALL_INT_VALUE(entries[i].value)].value != mp_const_none)
+      mp_obj_list_append(list, entries[i].key);
   return list;
 }
 static MP_DEFINE_CONST_FUN_OBJ_2(added_obj, added);
 
-/* Return the net number of rows that this call has added under a table's key prefix. */
+/* Return the net number of rows that this call has added under a table's key prefix. put_row() keeps it up to date. */
 static mp_obj_t growth(mp_obj_t prefix) {
+  mp_map_elem_t *known = mp_map_lookup(cache_map(&growths), prefix, MP_MAP_LOOKUP);
+  if (known) return known->value;
   mp_int_t delta = 0;
   size_t size, length;
   const char *table = mp_obj_str_get_data(prefix, &size);
@@ -583,6 +578,7 @@ static mp_obj_t growth(mp_obj_t prefix) {
     bool existed = original ? original->value != mp_const_none : world_read(s, length, row_buffer, 0) >= 0;
     delta += (map->table[i].value != mp_const_none) - existed;
   }
+  cache_set(&growths, prefix, MP_OBJ_NEW_SMALL_INT(delta));
   return MP_OBJ_NEW_SMALL_INT(delta);
 }
 static MP_DEFINE_CONST_FUN_OBJ_1(growth_obj, growth);
@@ -825,8 +821,8 @@ static uint64_t pack_buffer(const writer *w) { return (uint64_t)(uintptr_t)w->da
 EXPORT(boot) uint64_t boot(const char *name) {
   extern void __wasm_call_ctors(void);
   __wasm_call_ctors();
-  /* The stack is at the start of linear memory. The limit makes deep recursion raise a Python exception before the
-   * WebAssembly engine's own stack overflows. */
+  /* The stack is at the start of linear memory. Deep recursion raises a Python exception at this limit, but only in
+   * functions that check it (see RULES_CHECK_DEPTH). Any other recursion traps at the sandbox's limit on the stack. */
   mp_cstack_init_with_top((void *)STACK_BYTES, STACK_LIMIT);
   mp_init();
   nlr_buf_t nlr;
@@ -856,11 +852,10 @@ EXPORT(boot) uint64_t boot(const char *name) {
   call_script = get(rules_script, "call");
   nlr_pop();
   index_qstrs();
-  /* Zero our library's source text and the freed blocks, so that the module's memory snapshot does not store them. */
+  /* Zero our library's source text, so that the module's memory snapshot does not store it. */
   for (int i = 0; i < file_count; i++)
     if (*files[i].display_name == '<') memset((char *)files[i].text, 0, strlen(files[i].text));
-  for (int class = 0; class < 96; class++)
-    for (block *b = free_lists[class]; b; b = b->next) memset(b + 1, 0, class_size(class) - sizeof *b);
+  rules_finish_boot();
   return pack_buffer(&kinds);
 }
 

@@ -122,7 +122,9 @@ static MP_DEFINE_CONST_FUN_OBJ_1(fsum_obj, fsum);
 /* Return a dict that says how often each value occurs, in the order of first occurrence. */
 static mp_obj_t count_values(mp_obj_t iterable) {
   mp_obj_t counts = mp_obj_new_dict(0), iterator = mp_getiter(iterable, NULL), value;
+  RULES_SCOPE();
   while ((value = mp_iternext(iterator)) != MP_OBJ_STOP_ITERATION) {
+    RULES_COLLECT(value, NULL);
     mp_map_elem_t *entry = mp_map_lookup(mp_obj_dict_get_map(counts), value, MP_MAP_LOOKUP_ADD_IF_NOT_FOUND);
     entry->value = MP_OBJ_NEW_SMALL_INT(entry->value == MP_OBJ_NULL ? 1 : MP_OBJ_SMALL_INT_VALUE(entry->value) + 1);
   }

@@ -8,7 +8,7 @@ from typing import Any
 
 from agentworld.emulation.errors import NotReproducible
 
-# These two are the internal representation of None and the address of the type frozenset in python.wasm.
+# These two are the internal representation of None, and the start of the hash of a frozenset in micropython.patch.
 _NONE = 6
 _FROZENSET = 82_704
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
@@ -61,6 +62,7 @@ class FastChain(MemoryChain):
     def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None, *, reporter: Reporter, record: bool):
         super().__init__(genesis, signer, sandbox, reporter=reporter)
         self.record = record
+        self.slowest_block_seconds = 0.0
         self._first_tree = _without_rollback(self.state.tree)
         self._governance = governance_of(genesis.directory)
         self._draft = FastDraft(self._first_tree)
@@ -149,10 +151,12 @@ class FastChain(MemoryChain):
         block = FastBlock(self._head.world_id, self._head.height + 1, time_ms, actions)
         self._is_in_block = True
         self._share_draft(self._draft)
+        started = time.perf_counter()
         try:
             events, undelivered = self._execute(block)
         finally:
             self._share_draft(None)
+        self.slowest_block_seconds = max(self.slowest_block_seconds, time.perf_counter() - started)
         block.records = self._draft.end_block()
         self._journal.kept.append(block)
         self._head.height, self._head.time_ms = block.height, time_ms

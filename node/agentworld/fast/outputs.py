@@ -152,7 +152,7 @@ class OutputStore:
             return True
         if reading.unread:
             rows = {key: reading.had[key] for key in reading.unread} | rows
-        if len(rows) > max_changed_rows(module.limits.max_gas):
+        if len(rows) > max_changed_rows(module.limits.max_gas, self._draft.rules):
             return False
         # An output has no prefixes in its keys, which more than makes up for their headers.
         parts = ("".join(rows).encode(), changes.state, changes.emits, changes.result, *rows.values())

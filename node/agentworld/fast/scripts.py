@@ -135,14 +135,14 @@ class FastSandbox:
         self._sources = {artifacts.get(old, old): source for old, source in self._sources.items()}
         self.scripts = {artifacts.get(old, old): script for old, script in self.scripts.items()}
 
-    def check(self, code: bytes, entries: tuple[str, ...]) -> None:
-        self._engine.check(code, entries)
+    def check(self, code: bytes, entries: tuple[str, ...], *, instrumented: bool = True) -> None:
+        self._engine.check(code, entries, instrumented=instrumented)
 
-    def has(self, artifact: str) -> bool:
-        return artifact in self.scripts or self._engine.has(artifact)
+    def has(self, artifact: str, *, instrumented: bool = True) -> bool:
+        return artifact in self.scripts or self._engine.has(artifact, instrumented=instrumented)
 
-    def load(self, artifact: str, code: bytes) -> None:
-        self._engine.load(artifact, code)
+    def load(self, artifact: str, code: bytes, *, instrumented: bool = True) -> None:
+        self._engine.load(artifact, code, instrumented=instrumented)
 
     def call(self, call: ModuleCall) -> CallResult:
         if call.artifact not in self.scripts:

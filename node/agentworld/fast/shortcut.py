@@ -251,7 +251,7 @@ class Shortcut:
             now.clear()
             if unread:
                 unread.clear()
-            reading.last_row = ""
+            reading.last_row, reading.index = "", None
             script.chance = actor.chance_prefix + b"%d\0" % count
             script.draw = 0
             trigger.source, trigger.actor = action, actor_id

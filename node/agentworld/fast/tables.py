@@ -30,7 +30,7 @@ class DraftReading(Reading):
         """Forget the previous call."""
         self.now.clear()
         self.unread.clear()
-        self.last_row = ""
+        self.last_row, self.index = "", None
 
 
 class FastRows(Rows):
@@ -111,6 +111,8 @@ class FastRows(Rows):
                 call = calls[-1]
                 if state_key not in call.now:
                     call.unread.add(state_key)
+                elif call.index is not None:
+                    call.index.log.append(state_key)
                 call.now[state_key] = row
                 return
         super().__setitem__(key, row)

@@ -127,7 +127,7 @@ from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_sandbox import WasmSandbox
 resource.setrlimit(resource.RLIMIT_AS, (8 * 1024**3, 8 * 1024**3))
 try:
-    WasmSandbox()
+    WasmSandbox().check_engine()
 except SandboxFault as fault:
     print(fault)
 """

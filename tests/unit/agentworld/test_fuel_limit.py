@@ -1,4 +1,4 @@
-"""An in-process world has the highest limits, and names the line and the remedy when a rule exceeds one."""
+"""An in-process world has high limits, and names the line and the remedy when a rule exceeds one."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_another_module_receives_all_of_these_events(crowd: Path, tmp_path: Path
 
 
 def test_an_endless_loop_ends_with_its_line(crowd: Path) -> None:
-    with pytest.raises(RuleFailed, match=r'(?s)cannot be higher.*stopped at: File "crowd.py", line 22, in spin'):
+    with pytest.raises(RuleFailed, match=r'(?s)endless loop.*stopped at: File "crowd.py", line 22, in spin'):
         World(crowd, strict=True).agent("ada").act("crowd.spin")
 
 

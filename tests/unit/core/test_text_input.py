@@ -93,3 +93,9 @@ def test_stream_yields_single_line_and_multi_line_documents_with_line_numbers() 
         (3, {"a": 2}),
         (5, [3]),
     ]
+
+
+@pytest.mark.parametrize("data", [b"\xff\xfe\x81", b"\xfe\xff\xdc\x81\xdc\x81", b"\xef\xbb\xbf\xc3\xa4ab\xff"])
+def test_undecodable_text_after_a_byte_order_mark_is_an_invalid_field(data: bytes) -> None:
+    with pytest.raises(InvalidField, match="UTF-8"):
+        decode_text(data, field="file")

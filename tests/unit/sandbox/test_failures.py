@@ -73,7 +73,6 @@ def test_a_failure_export_of_the_wrong_type_is_ignored(kind: str) -> None:
     [
         "(i64.load (i32.const -1))",
         "(i64.div_s (i64.const 1) (i64.const 0))",
-        "(call $reduce (i32.const 0) (i32.const 0))",
     ],
 )
 def test_only_an_explicit_unreachable_trap_has_a_failure_text(body: str) -> None:

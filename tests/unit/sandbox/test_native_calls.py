@@ -217,7 +217,8 @@ def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
         create_call(sandbox, "read", PAGE, 7, 100, 9, world=world),
         create_call(sandbox, "read", 0, 7, 100, 9, world=failing),
     ]
-    addresses = sandbox._engine.address, sandbox._loaded[content_id(HOST_CALLER)].address
+    compiled = sandbox._loaded[content_id(HOST_CALLER), True]
+    addresses = compiled.engine.address, compiled.address
 
     def left_by(count: int) -> list[int]:
         for _ in range(count):
@@ -243,10 +244,10 @@ def test_the_extension_does_not_bind_to_another_version_or_layout_of_wasmtime() 
         raise AssertionError
 
     version = metadata.version("wasmtime")
-    assert native.use_wasmtime(f"{version}.1", [16, 32, 16], address_of) is None
-    assert native.use_wasmtime(version, [16, 32, 24], address_of) is None
+    assert native.use_wasmtime(f"{version}.1", [16, 32, 16, 32], address_of) is None
+    assert native.use_wasmtime(version, [16, 32, 24, 32], address_of) is None
     with pytest.raises(AssertionError):
-        native.use_wasmtime(version, [16, 32, 16], address_of)
+        native.use_wasmtime(version, [16, 32, 16, 32], address_of)
 
 
 def test_an_overlong_key_is_copied_only_up_to_one_byte_beyond_the_limit(sandbox: WasmSandbox) -> None:

@@ -16,11 +16,12 @@ from agentworld_sandbox.cache import user_cache_folder
 from tests.unit.sandbox.wat import module
 
 RULES = "from agentworld import on\n\n@on('lake.fish')\ndef catch(state, action, fish: int):\n    return fish\n"
-# Each step takes another path to a sandbox. The program prints one line for each compilation.
+# Each step takes another path to a sandbox. The program prints a word for each compilation, except those of
+# the empty module with which the engine finds its target.
 PROGRAM = """
 import sys, wasmtime
 compile_module = wasmtime.Module.__init__
-wasmtime.Module.__init__ = lambda *arguments: print("COMPILED") or compile_module(*arguments)
+wasmtime.Module.__init__ = lambda *arguments: print("COMPILED" * (len(arguments[2]) > 8)) or compile_module(*arguments)
 if sys.argv[1] == "world":
     from agentworld.world import World
     world = World("lake.py")

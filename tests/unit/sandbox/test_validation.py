@@ -214,7 +214,7 @@ def test_machine_code_does_not_use_the_features_of_the_host_cpu() -> None:
     """Otherwise stack frames, and thus the maximum recursion depth, would differ between CPUs of one architecture."""
     popcnt = bytes.fromhex("f3480fb8")
     code = module("(i64.popcnt (i64.extend_i32_u (local.get $len)))")
-    _, plain = Engine(parallel_calls=1).compile(code)
+    _, plain = Engine(parallel_calls=1, instrumented=False).compile(code)
     assert popcnt not in plain
     if platform.machine() == "x86_64" and " popcnt " in Path("/proc/cpuinfo").read_text(encoding="utf-8"):
         assert popcnt in wasmtime.Module(wasmtime.Engine(), code).serialize()

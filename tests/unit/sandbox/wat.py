@@ -38,9 +38,17 @@ def module(reduce: str = ECHO, *, memory: str = "1", alloc: str = BUMP, extra: s
 
 
 def run(
-    sandbox: WasmSandbox, code: bytes, data: bytes = b"", *, limits: CallLimits = LIMITS, entry: str = "reduce"
+    sandbox: WasmSandbox,
+    code: bytes,
+    data: bytes = b"",
+    *,
+    limits: CallLimits = LIMITS,
+    entry: str = "reduce",
+    instrumented: bool = True,
 ) -> CallResult:
     """Load a module and call it once."""
     artifact = content_id(code)
-    sandbox.load(artifact, code)
-    return sandbox.call(ModuleCall(artifact=artifact, entry=entry, input=data, limits=limits))
+    sandbox.load(artifact, code, instrumented=instrumented)
+    return sandbox.call(
+        ModuleCall(artifact=artifact, entry=entry, input=data, limits=limits, instrumented=instrumented)
+    )

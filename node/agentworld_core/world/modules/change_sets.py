@@ -49,7 +49,15 @@ from agentworld_core.world.modules.state_records import (
     manifest_hash,
     read_manifest,
 )
-from agentworld_core.world.state import AGENT_KEYS, BOUNDED_STATE, MAX_PROTOCOL_VERSION, METERED_WORK, ROWS, StateDraft
+from agentworld_core.world.state import (
+    AGENT_KEYS,
+    BOUNDED_STATE,
+    INSTRUMENTED_CODE,
+    MAX_PROTOCOL_VERSION,
+    METERED_WORK,
+    ROWS,
+    StateDraft,
+)
 from agentworld_core.world.tree import Tree
 
 MAX_MODULES = 16
@@ -401,7 +409,7 @@ class DryRun:
                 message = f"the element section of the artifact has more than {MAX_ELEMENT_BYTES} bytes"
                 self.add_error(LIMITS_EXCEEDED, f"{path}.wasm_hash", message)
                 return
-            self.sandbox.check(code, manifest.called_exports)
+            self.sandbox.check(code, manifest.called_exports, instrumented=self.draft.rules >= INSTRUMENTED_CODE)
             if self.draft.rules < ROWS and reads_world(code):
                 raise InvalidModule("the rules of this world give a module nothing", field="imports")
         except InvalidModule:

@@ -7,7 +7,7 @@ from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import CallResult, InvalidModule, ModuleCall, Sandbox, SandboxFault
-from agentworld_core.world.state import StateDraft
+from agentworld_core.world.state import INSTRUMENTED_CODE, StateDraft, read_rules
 from agentworld_core.world.tree import Tree
 
 LOAD_ATTEMPTS = 8
@@ -21,7 +21,7 @@ def warm_up(tree: Tree, sandbox: Sandbox) -> int:
     table = open_table(tree)
     modules = () if table is None else table.modules
     for module in modules:
-        load_module(tree, sandbox, module)
+        load_module(tree, sandbox, module, instrumented=read_rules(tree) >= INSTRUMENTED_CODE)
     return len(modules)
 
 
@@ -31,7 +31,7 @@ def load_and_call(tree: Tree, sandbox: Sandbox, module: ModuleManifest, call: Mo
     The sandbox is shared and may evict the code between loading and calling, so both are retried.
     """
     for _ in range(LOAD_ATTEMPTS):
-        load_module(tree, sandbox, module)
+        load_module(tree, sandbox, module, instrumented=call.instrumented)
         try:
             return sandbox.call(call)
         except KeyError:
@@ -39,12 +39,12 @@ def load_and_call(tree: Tree, sandbox: Sandbox, module: ModuleManifest, call: Mo
     raise SandboxFault("the sandbox lost the module's code after loading it", field="artifact", value=module.wasm_hash)
 
 
-def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
+def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest, *, instrumented: bool) -> None:
     """Load a module's code from the state into the sandbox, unless it is already loaded.
 
     Raises SandboxFault if the code is missing from the state or the sandbox rejects it.
     """
-    if sandbox.has(module.wasm_hash):
+    if sandbox.has(module.wasm_hash, instrumented=instrumented):
         return
     code = read_artifact(StateDraft(tree), module.wasm_hash)
     if code is None:
@@ -52,7 +52,7 @@ def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
             "the code of an active module is missing from the state", field="artifact", value=module.wasm_hash
         )
     try:
-        sandbox.load(module.wasm_hash, code)
+        sandbox.load(module.wasm_hash, code, instrumented=instrumented)
     except (InvalidModule, HashMismatch) as error:
         # The code passed this check when it was registered, so this node's sandbox differs from that of the other
         # nodes. That is a fault of this node, and must not be recorded as a failed call.

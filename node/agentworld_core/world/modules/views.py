@@ -9,18 +9,19 @@ from __future__ import annotations
 
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import MalformedEncoding
+from agentworld_core.world.modules.fuel import is_large
 from agentworld_core.world.modules.loading import load_and_call
 from agentworld_core.world.modules.manifest import POST_EVENT, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_core.world.state import StateDraft, read_meta, read_rules
+from agentworld_core.world.state import INSTRUMENTED_CODE, StateDraft, read_meta, read_rules
 from agentworld_core.world.tree import Tree
 
 VIEW_EVENT = "module.view"
 MAX_VIEW_FUEL = SYSTEM_LIMITS.max_gas
-"""The fuel limit of a view. A world's higher limit does not apply, because any player can ask for views."""
+"""The fuel limit of a view. A higher limit of a world on nodes does not apply, because any player can ask for views."""
 MAX_VIEW_BYTES = 64 * 1024
 
 
@@ -30,6 +31,7 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
     Raises CallFailed if the view fails. Its text may quote secrets, so it must not be shown to a player.
     """
     meta, record = read_meta(tree), ModuleStateRecord.read(tree, module.module_id)
+    rules, fuel = read_rules(tree), module.limits.max_gas
     event: dict[str, Value] = {
         "event_id": 0,
         "tick": meta.tick,
@@ -48,14 +50,15 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
             manifest_hash="",
             state=b"" if record is None else record.state,
             seed=b"",
-            floats=module.has_floats(read_rules(tree)),
+            floats=module.has_floats(rules),
         ),
         limits=CallLimits(
-            fuel=min(module.limits.max_gas, MAX_VIEW_FUEL),
+            fuel=fuel if is_large(fuel, rules) else min(fuel, MAX_VIEW_FUEL),
             memory_bytes=module.limits.max_mem_bytes,
             output_bytes=MAX_VIEW_BYTES,
         ),
         world=StateReader(StateDraft(tree)),
+        instrumented=rules >= INSTRUMENTED_CODE,
     )
     return _parse_result(load_and_call(tree, sandbox, module, call).output)
 

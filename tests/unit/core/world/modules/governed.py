@@ -76,14 +76,14 @@ class FakeSandbox:
         self.programs[artifact] = program
         return artifact
 
-    def check(self, code: bytes, entries: tuple[str, ...]) -> None:
+    def check(self, code: bytes, entries: tuple[str, ...], *, instrumented: bool = True) -> None:
         if content_id(code) not in self.programs or "missing" in entries:
             raise InvalidModule("no program of that name")
 
-    def has(self, artifact: str) -> bool:
+    def has(self, artifact: str, *, instrumented: bool = True) -> bool:
         return self.claims_loaded or artifact in self.loaded
 
-    def load(self, artifact: str, code: bytes) -> None:
+    def load(self, artifact: str, code: bytes, *, instrumented: bool = True) -> None:
         if content_id(code) != artifact:
             raise HashMismatch("another content id")
         self.check(code, ())

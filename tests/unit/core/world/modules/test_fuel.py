@@ -7,15 +7,22 @@ from typing import Any
 import pytest
 
 from agentworld_core.world.modules.execution import STEP_FUEL
-from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
+from agentworld_core.world.modules.fuel import (
+    DEFAULT_FUEL_LIMIT,
+    IN_PROCESS_FUEL_LIMIT,
+    MAX_FUEL_LIMIT,
+    MAX_LARGE_FUEL_LIMIT,
+    MIN_FUEL_LIMIT,
+)
 from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
-from agentworld_core.world.state import FUEL_LIMITS, MAX_PROTOCOL_VERSION, SCALED_COUNTS, FuelRecord
+from agentworld_core.world.state import FUEL_LIMITS, LARGE_RUNS, MAX_PROTOCOL_VERSION, SCALED_COUNTS, FuelRecord
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, Program, failing, payload_of
 
 PLACE = 'File "lake.py", line 3, in fish'
 MIB = 1024 * 1024
+LARGE_REMEDY = "in an in-process world, raise fuel_limit above 10000000000; on nodes, do less at once"
 
 
 def create_world(
@@ -59,6 +66,40 @@ def test_the_limits_of_a_call_follow_the_world_only_if_the_module_declares_the_m
     fuel, memory_bytes, output_bytes = expected
     assert memory_bytes <= SYSTEM_LIMITS.max_mem_bytes
     assert world.sandbox.calls[0].limits == CallLimits(fuel=fuel, memory_bytes=memory_bytes, output_bytes=output_bytes)
+
+
+@pytest.mark.parametrize(
+    ("fuel_limit", "memory_bytes", "output_bytes"),
+    [
+        (MAX_FUEL_LIMIT, 65_536_000, 4 * MIB),
+        (IN_PROCESS_FUEL_LIMIT, 512 * MIB, 128 * MIB),
+        (MAX_LARGE_FUEL_LIMIT, 2048 * MIB, 128 * MIB),
+    ],
+)
+def test_only_a_large_fuel_limit_lifts_the_bounds(fuel_limit: int, memory_bytes: int, output_bytes: int) -> None:
+    world = create_world(lambda _: {}, fuel_limit, rules=LARGE_RUNS)
+    world.move("ada")
+    expected = CallLimits(fuel=fuel_limit, memory_bytes=memory_bytes, output_bytes=output_bytes)
+    assert world.sandbox.calls[0].limits == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rules", "fuel_limit", "remedies"),
+    [
+        (SCALED_COUNTS, MAX_FUEL_LIMIT, ["do less at once, or in parts at beats"]),
+        (
+            LARGE_RUNS,
+            MAX_FUEL_LIMIT,
+            [f"{LARGE_REMEDY}, or in parts at beats"],
+        ),
+        (LARGE_RUNS, MAX_FUEL_LIMIT + 1, []),
+    ],
+)
+def test_a_bound_of_nodes_names_the_setting_that_lifts_it(rules: int, fuel_limit: int, remedies: list[str]) -> None:
+    world = create_world(lambda _: {"remove": {f"a{index}": "" for index in range(65_537)}}, fuel_limit, rules=rules)
+    world.move("ada")
+    assert [failure["detail"].rpartition(": ")[2] for failure in failures_of(world)] == remedies
 
 
 def test_a_block_has_room_for_as_many_full_calls_as_with_the_default() -> None:
@@ -147,6 +188,14 @@ def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules: int
         (
             {"fuel_limit": MAX_FUEL_LIMIT},
             "the world's fuel limit of 10000000000: fuel_limit cannot be higher, so do less at once",
+        ),
+        (
+            {"fuel_limit": MAX_FUEL_LIMIT, "rules": LARGE_RUNS},
+            f"the world's fuel limit of 10000000000: {LARGE_REMEDY}",
+        ),
+        (
+            {"fuel_limit": MAX_LARGE_FUEL_LIMIT, "rules": LARGE_RUNS},
+            "the world's fuel limit of 10000000000000: fuel_limit cannot be higher, so do less at once",
         ),
         ({"max_gas": 1000}, "its max_gas of 1000: do less at once, or in parts at beats"),
         ({"rules": 3}, "its max_gas of 10000000: do less at once, or in parts at beats"),

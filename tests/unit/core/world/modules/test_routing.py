@@ -514,9 +514,9 @@ def test_code_is_loaded_into_the_sandbox_only_once(monkeypatch):
     given = []
     load = world.sandbox.load
 
-    def counted(name, code):
+    def counted(name, code, **options):
         given.append(name)
-        load(name, code)
+        load(name, code, **options)
 
     monkeypatch.setattr(world.sandbox, "load", counted)
     for _ in range(3):
