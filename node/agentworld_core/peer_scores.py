@@ -1,4 +1,4 @@
-"""Peer scoring: bans for invalid messages, backoff after unanswered requests, and latency estimates.
+"""Peer scoring: bans for invalid messages, backoff after unanswered requests, and estimates of latency and rate.
 
 A ban applies to a single *subject*, such as a gossip topic or a request type, and the peer's other messages are still
 accepted. This is because an honest peer can be banned too: it may run a newer version, or this node may be several
@@ -22,6 +22,8 @@ BAN_MS = (10_000, 320_000)
 BACKOFF_MS = (1_000, 60_000)
 MIN_TIMEOUT_MS = 250
 """The lower bound of the adaptive timeout. Shorter delays are common on a busy machine, and a retry has a cost."""
+RATE_LIFETIME_MS = 120_000
+"""A measured transfer rate is forgotten after this time, because links change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +37,7 @@ class Penalty:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """An estimate of a peer's response time: the smoothed mean and deviation, as in TCP (RFC 6298)."""
+    """An estimate of a peer's time to begin a response: the smoothed mean and deviation, as in TCP (RFC 6298)."""
 
     mean_ms: int
     deviation_ms: int
@@ -51,11 +53,13 @@ DEFAULT_LATENCY = Latency(200, 200)
 
 @dataclass(slots=True)
 class PeerScore:
-    """The record of one peer: its request backoff, and its bans and latencies by gossip topic or request type."""
+    """The record of one peer: its backoff and transfer rate, and its bans and latencies by topic or request type."""
 
     bans: dict[str, Penalty] = dataclasses.field(default_factory=dict)
     backoff: Penalty | None = None
     latencies: dict[str, Latency] = dataclasses.field(default_factory=dict)
+    rate: int | None = None
+    rate_measured_ms: int = 0
 
 
 class PeerScores:
@@ -79,7 +83,7 @@ class PeerScores:
         score.bans[subject] = _next_penalty(score.bans.get(subject), now_ms, why, BAN_MS)
 
     def record_failure(self, peer_id: str, subject: str, now_ms: int, *, waited_ms: int, why: str) -> None:
-        """Back off from a peer after a request failed or timed out. ``waited_ms`` is how long the caller waited."""
+        """Back off from a peer after a request failed or timed out. ``waited_ms`` is the wait for its first byte."""
         score = self._touch(peer_id)
         score.backoff = _next_penalty(score.backoff, now_ms, why, BACKOFF_MS)
         latency = self.latency(peer_id, subject)
@@ -88,7 +92,7 @@ class PeerScores:
             score.latencies[subject] = latency.updated(waited_ms)
 
     def record_response(self, peer_id: str, subject: str, *, took_ms: int) -> None:
-        """Record the response time of a successful request, and end the peer's backoff.
+        """Record the time until a successful response began to arrive, and end the peer's backoff.
 
         After a backoff, the latency estimate restarts from this measurement.
         """
@@ -99,6 +103,16 @@ class PeerScores:
         else:
             score.latencies[subject] = previous.updated(took_ms)
         score.backoff = None
+
+    def record_rate(self, peer_id: str, now_ms: int, *, rate: int) -> None:
+        """Record the bytes per second at which a large response of the peer arrives."""
+        score = self._touch(peer_id)
+        score.rate, score.rate_measured_ms = rate, now_ms
+
+    def rate(self, peer_id: str, now_ms: int) -> int | None:
+        """Return the bytes per second at which the peer has recently delivered, or None if that is unknown."""
+        score = self.score(peer_id)
+        return score.rate if now_ms - score.rate_measured_ms < RATE_LIFETIME_MS else None
 
     def is_banned(self, peer_id: str, subject: str, now_ms: int) -> bool:
         """Return whether the peer is banned for a gossip topic or request type, so that such messages must be

@@ -1,8 +1,8 @@
 """Compact proposals: large proposals are gossiped without their batch of actions.
 
-A compact proposal, called an *offer* on the wire, contains only the signed proposal and the block. Receivers fetch the
-batch by its content id, like any other blob. That id is the block's ``action_root``, so the fetched data needs no
-further proof.
+A compact proposal, called an *offer* on the wire, contains only the signed proposal and the block. Receivers rebuild
+the batch from their pending actions (see ``outlines``), or else fetch it by its content id, like any other blob. That
+id is the block's ``action_root``, so the data needs no further proof.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from agentworld_core.messages import Proposal, ProposalBody, WorldBlock
 
 MAX_FULL_PROPOSAL_BYTES = 128 * 1024
 """Larger proposals are gossiped in compact form. Below this size, an offer and a request would cost more."""
+MAX_FULL_FRUGAL_BYTES = 8 * 1024
+"""The lower limit for a proposal that is sent again, or over congested links. There, bytes cost more than a request."""
 MAX_OFFER_BYTES = 128 * 1024
 """The size limit of a proposal that is gossiped without its batch of actions.
 
@@ -115,6 +117,10 @@ class OfferedBatches:
         fetch.lacking.discard(peer_id)  # the new offer says that the peer has the batch now
         return fetch if existing is None else None
 
+    def is_fetching(self, height: int) -> bool:
+        """Return whether a batch for this height is being downloaded."""
+        return any(fetch.block.height == height for fetch in self._fetches.values())
+
     def finish_fetch(self, fetch: BatchFetch, batch: bytes | None) -> list[bytes]:
         """Finish a download, and return the encoded full proposals that the fetched batch completes.
 
@@ -136,7 +142,10 @@ class OfferedBatches:
         The batches of the decided height are still served, because other nodes may not have decided it yet.
         """
         for root in [root for root, fetch in self._fetches.items() if fetch.block.height <= height]:
-            self._fetches.pop(root).members.clear()  # stops the running download from asking further peers
+            # Without peers to ask, the running download sends no further request.
+            canceled = self._fetches.pop(root)
+            canceled.members.clear()
+            canceled.offers.clear()
         self.served = {root: batch for root, batch in self.served.items() if batch.block.height >= height}
 
     def _make_room(self, peer_id: str) -> None:

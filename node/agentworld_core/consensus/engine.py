@@ -24,6 +24,7 @@ from agentworld_core.consensus.events import (
     Event,
     HeightStarted,
     LeaseObserved,
+    LinksObserved,
     MarkVoteRecord,
     MissingReportsWaived,
     OwnVoteHeard,
@@ -42,6 +43,7 @@ from agentworld_core.consensus.events import (
     WorkPending,
 )
 from agentworld_core.consensus.height import HeightVoting, VotingStep, check_owner
+from agentworld_core.consensus.links import MAX_ROUND_TRIP_MS, value_of_quorum
 from agentworld_core.consensus.recovery import RecoveryState, VoteRecovery
 from agentworld_core.consensus.schedule import (
     SEQUENCER_ATTEMPTS,
@@ -97,6 +99,7 @@ class ConsensusEngine:
         self._proposal_checker = ProposalEquivocationDetector()
         self._backoff = TimeoutBackoff(Round(0, 0))
         self._work_pending = False
+        self._links = LinksObserved()
         # The earliest time to propose at this height, which enforces the block interval.
         self._opens_at_ms = 0
         # A round, and the number of rebroadcasts in it.
@@ -240,6 +243,8 @@ class ConsensusEngine:
             self._proposers.observe(event.term, event.holder)
             if self._voting is not None:
                 self._voting.on_lease()
+        elif isinstance(event, LinksObserved):
+            self._links = event
         elif isinstance(event, WorkPending):
             self._work_pending = event.pending
             if self._voting is not None:
@@ -415,7 +420,7 @@ class ConsensusEngine:
         if inputs == self._timer_inputs:
             return []  # the common case: most votes change no timer
         self._timer_inputs = inputs
-        return self._timers.reconcile({} if inputs is None else self._wanted_timers(inputs, now_ms))
+        return self._timers.reconcile({} if inputs is None else self._wanted_timers(inputs, now_ms, voting.directory))
 
     def _current_timer_inputs(self, voting: HeightVoting) -> TimerInputs:
         book, round_ = voting.book, voting.round
@@ -429,9 +434,24 @@ class ConsensusEngine:
             is_standby=self.recovery_state is RecoveryState.STANDBY,
             has_prevotes=book.tally(round_, PREVOTE).weight >= book.quorum,
             has_precommits=book.tally(round_, PRECOMMIT).weight >= book.quorum,
+            is_proposer_absent=voting.step is VotingStep.PROPOSE and self._is_proposer_absent(voting),
+            is_round_skipped=voting.is_round_skipped,
         )
 
-    def _wanted_timers(self, inputs: TimerInputs, now_ms: int) -> dict[str, int]:
+    def _is_proposer_absent(self, voting: HeightVoting) -> bool:
+        """Return whether this validator may give up the round without waiting for a proposal.
+
+        The sequencer is always awaited, because the lease decides when to replace it. So is every proposer after one
+        full rotation. Validators that wrongly took each other for absent would otherwise never finish a round.
+        """
+        if not self._links.absent or not voting.may_sign or not self._proposers.rotates(voting.round):
+            return False
+        is_first_rotation = self._backoff.tries(voting.round) < len(voting.directory.members)
+        proposer_id = self.proposer or ""
+        is_heard = voting.book.has_voted(proposer_id) or voting.proposals.accepted(voting.round) is not None
+        return is_first_rotation and not is_heard and proposer_id in self._links.absent
+
+    def _wanted_timers(self, inputs: TimerInputs, now_ms: int, directory: Directory) -> dict[str, int]:
         """Return the timers that should be running, as a map from timer name to delay in milliseconds.
 
         A name contains the height and usually the round, so a timer of an earlier round never affects the current one.
@@ -442,21 +462,32 @@ class ConsensusEngine:
         round_, timeouts = inputs.round, self.settings.timeouts
         tries = self._backoff.tries(round_)
         round_key = f"{inputs.height}:{round_.term}.{round_.attempt}"
+        round_trips_ms = self._links.round_trips_ms
+        quorum_ms = min(value_of_quorum(directory, round_trips_ms), MAX_ROUND_TRIP_MS)
+        proposer_ms = min(round_trips_ms.get(self.proposer or "", 0), MAX_ROUND_TRIP_MS)
+        # The proposer learns of the work and of the last block up to one delay later, and its proposal takes another.
+        propose_ms = timeouts.propose(tries) + max(proposer_ms, quorum_ms)
+        vote_ms = timeouts.vote(tries) + quorum_ms
         # The timeouts of algorithm 1 (see ``height``). The propose timeout (line 21) also runs at the proposer, which
         # may fail to build a block. The prevote timeout (line 34) starts on a quorum of prevotes, and the precommit
         # timeout (line 47) on a quorum of precommits.
         if inputs.step is VotingStep.PROPOSE and inputs.interval_elapsed:
-            wanted[f"propose:{round_key}"] = timeouts.propose(tries)
+            wanted[f"propose:{round_key}"] = propose_ms
+        if inputs.is_proposer_absent and inputs.interval_elapsed:
+            wanted[f"absent:{round_key}"] = timeouts.absent_ms
         if inputs.step is VotingStep.PREVOTE and inputs.has_prevotes:
-            wanted[f"prevote:{round_key}"] = timeouts.vote(tries)
-        if inputs.has_precommits:
-            wanted[f"precommit:{round_key}"] = timeouts.vote(tries)
+            wanted[f"prevote:{round_key}"] = vote_ms
+        if inputs.is_round_skipped:
+            wanted[f"precommit:{round_key}:skipped"] = 0  # no block can get a quorum in this round any more
+        elif inputs.has_precommits:
+            wanted[f"precommit:{round_key}"] = vote_ms
         if inputs.interval_elapsed:
-            wanted[f"stall:{round_key}"] = 2 * (timeouts.propose(tries) + timeouts.vote(tries))
+            wanted[f"stall:{round_key}"] = 2 * (propose_ms + vote_ms)
         if inputs.is_standby:
             # Wait long enough for every member to rebroadcast, because older releases reveal lost votes only that way.
             wanted[f"standby:{inputs.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
-        wanted[f"rebroadcast:{round_key}:{inputs.rebroadcast_count}"] = timeouts.rebroadcast(inputs.rebroadcast_count)
+        rebroadcast_ms = timeouts.rebroadcast(inputs.rebroadcast_count) + quorum_ms
+        wanted[f"rebroadcast:{round_key}:{inputs.rebroadcast_count}"] = rebroadcast_ms
         return wanted
 
     def _rebroadcast_count(self, voting: HeightVoting) -> int:
@@ -480,6 +511,8 @@ class TimerInputs(NamedTuple):
     is_standby: bool
     has_prevotes: bool
     has_precommits: bool
+    is_proposer_absent: bool
+    is_round_skipped: bool
 
 
 # Validators do not start a height at the same time, so messages for the next height are buffered within these limits.

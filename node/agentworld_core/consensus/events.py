@@ -7,7 +7,7 @@ before the caller has reported it as durable.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import field
 
 from agentworld_core.consensus.vote_reports import VoteReport
@@ -28,11 +28,14 @@ from agentworld_core.messages import (
 class Timeouts:
     """The consensus timeouts in milliseconds. Each has an initial value and grows with every attempt, up to a limit.
 
-    ``propose_ms`` should exceed the time to build, send and execute a block, and ``vote_ms`` the time to send a vote.
+    ``propose_ms`` should exceed the time to build and execute a block, and ``vote_ms`` the time to store a vote. The
+    engine adds the observed round trips. ``absent_ms`` replaces the propose timeout if the proposer is absent. It is
+    not zero, because work that the previous block has finished still looks pending at the start of a height.
     """
 
     propose_ms: int = 3000
     propose_step_ms: int = 1000
+    absent_ms: int = 5
     vote_ms: int = 1000
     vote_step_ms: int = 500
     longest_ms: int = 30_000
@@ -149,6 +152,18 @@ class LeaseObserved:
     holder: str | None
 
 
+@dataclass(frozen=True, kw_only=True)
+class LinksObserved:
+    """Event: the latest state of this node's links, by member id. It affects only the timeouts, and may be wrong.
+
+    ``absent`` are the members that cannot propose, because they are unreachable or far behind. ``round_trips_ms`` has
+    the members that respond, including this node.
+    """
+
+    absent: frozenset[str] = frozenset()
+    round_trips_ms: Mapping[str, int] = field(default_factory=dict)
+
+
 @dataclass(frozen=True)
 class WorkPending:
     """Event: reports whether there is anything to put in a block (mempool actions or a membership change)."""
@@ -254,6 +269,7 @@ class MissingReportsWaived:
 Event = (
     HeightStarted
     | LeaseObserved
+    | LinksObserved
     | WorkPending
     | ProposalReceived
     | VoteReceived

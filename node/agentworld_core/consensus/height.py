@@ -94,6 +94,7 @@ class HeightVoting:
         self.verdicts: dict[str, bool] = {}
         self._validating: dict[str, None] = {}
         self._sync_requested = False
+        self._skipped_round: Round | None = None  # the last round that was given up because its proposer was absent
         self._effects: list[Effect] = []
 
     @property
@@ -119,6 +120,13 @@ class HeightVoting:
         """Return whether this node is the proposer of the current round, as far as it knows."""
         proposer_id = self.proposers.active_proposer(self.round, height=self.height, directory=self.directory)
         return self.own_id is not None and proposer_id == self.own_id
+
+    @property
+    def is_round_skipped(self) -> bool:
+        """Whether this validator has given up the round for an absent proposer, and a quorum has precommitted nil."""
+        if self._skipped_round != self.round:
+            return False
+        return self.book.tally(self.round, PRECOMMIT).weight_of(None) >= self.book.quorum
 
     def take_effects(self) -> list[Effect]:
         """Return and clear the effects produced since the last call. The caller must perform them in order."""
@@ -242,8 +250,14 @@ class HeightVoting:
             self._effects.append(BroadcastProposal(body))
 
     def on_timeout(self, kind: str) -> None:
-        """Handle a timeout of the current round. ``kind`` is propose, prevote, precommit or stall."""
-        if kind == "propose" and self.step is VotingStep.PROPOSE:
+        """Handle a timeout of the current round. ``kind`` is absent, propose, prevote, precommit or stall."""
+        if kind == "absent" and self.step is VotingStep.PROPOSE:
+            # Not in the paper: the proposer is known to be absent, so give up the round in both phases at once. A nil
+            # vote is always safe. If the proposer is present after all, the others can still decide its block.
+            self._vote(PREVOTE, None)
+            self._vote(PRECOMMIT, None)
+            self._skipped_round = self.round
+        elif kind == "propose" and self.step is VotingStep.PROPOSE:
             # Lines 57 to 60: no valid proposal arrived in time, so prevote nil.
             self._vote(PREVOTE, None)
         elif kind == "prevote" and self.step is VotingStep.PREVOTE:

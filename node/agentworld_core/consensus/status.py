@@ -6,9 +6,11 @@ The reports are built from a copy of the engine's state, so their consumers cann
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import field
 from typing import TYPE_CHECKING
 
+from agentworld_core import slow_links
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import total_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Round, Vote
@@ -148,12 +150,14 @@ def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
 
 # Progress diagnosis: a machine-readable state and a human-readable message.
 #
-# A message never contains a time or a round, so it stays the same as long as its cause does, and callers can compare it
-# with the previous one. Persistent causes are checked before transient ones. A world that fails every attempt for one
-# reason therefore reports that reason instead of its current step.
+# A message never contains a waiting time or a round, and its measurements are rounded. It therefore stays the same as
+# long as its cause does, and callers can compare it with the previous one. Persistent causes are checked before
+# transient ones, so a world that fails every attempt for one reason reports that reason instead of its current step.
 
 STALLED_MS = 10_000
 """A world is stalled if it has had pending work for this long without committing a block."""
+SLOW_BLOCK_MS = 3000
+"""A link that is merely full counts as the cause of a delay only if a block or an action has waited this long."""
 
 # The progress states, which are a stable interface. docs/reference/conditions.md is generated from their comments, in
 # which `Action` introduces the remedy.
@@ -186,17 +190,27 @@ NO_PROPOSAL = "NoProposal"
 #: Action: Check the node's log. If all validators report this state, check that they run the same version.
 BLOCK_REFUSED = "BlockRefused"
 
-#: Votes of the first voting phase are missing.
+#: Votes of the first voting phase are missing, or are for no block.
 #: Action: Check the logs of the validators that the message names.
 PREVOTES = "Prevotes"
 
-#: Votes of the second voting phase are missing.
+#: Votes of the second voting phase are missing, or are for no block.
 #: Action: Check the logs of the validators that the message names.
 PRECOMMITS = "Precommits"
+
+#: The proposal or the votes are delayed by a link that has a long round trip or too little bandwidth. The message names
+#: the link and its figures.
+#: Action: Check the bandwidth and the packet loss of the link. See docs/operations/sizing.md.
+SLOW_LINK = "SlowLink"
 
 #: The validators have voted for different blocks.
 #: Action: If this persists, run `agentworld evidence list`.
 SPLIT_VOTES = "SplitVotes"
+
+#: The validators compute different results for the proposed block. The message names the cause, the validators on each
+#: side, and their engines.
+#: Action: The validators leave a disputed action or beat out. If this persists, see docs/operations/sizing.md.
+RESULTS_DIFFER = "ResultsDiffer"
 
 #: This node may have missed a revocation, so it does not vote until it has compared its revoked keys with other nodes.
 #: Action: If this persists, check the node's network.
@@ -300,9 +314,13 @@ class ConsensusSnapshot:
     revocations_synced: bool = True
     # How long work has been pending since the last commit; 0 without pending work.
     waited_ms: int = 0
+    # How long the oldest action of the mempool has been waiting.
+    oldest_action_ms: int = 0
     # The fatal error that has stopped the node.
     failure: str | None = None
     write_problem: WriteProblem | None = None
+    # The reason why a node that does not vote has had no sign of a quorum for ``STALLED_MS``.
+    outage: str | None = None
     # The reason why the node is not at the head of the chain.
     behind: str | None = None
     # The reason why the node does not vote until it has recovered its vote record.
@@ -310,6 +328,12 @@ class ConsensusSnapshot:
     # The proposer of a block whose timestamp is in the future according to this node's clock.
     ahead: str | None = None
     paused: bool = False
+    # The disagreement for which a block of the current height has got no quorum.
+    dispute: str | None = None
+    # The validator that holds the lease, or that proposed the last block if the node does not read the lease.
+    leader: str | None = None
+    # The slow links between this node and other members, by member id.
+    links: Mapping[str, slow_links.SlowLink] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -318,7 +342,7 @@ class ProgressVerdict:
 
     ``state`` is one of this module's constants, such as IDLE or NO_QUORUM, and ``message`` explains it to the user.
     ``stalled`` is True if pending work has not been committed for ``STALLED_MS``, or if the node has failed or cannot
-    write.
+    write. On a node that does not vote, it is also True after that time without a quorum, even if no work is pending.
     """
 
     state: str
@@ -333,8 +357,19 @@ def verdict(snapshot: ConsensusSnapshot) -> ProgressVerdict:
     """Diagnose why the world is or is not committing blocks, from the point of view of one node."""
     state, message = _diagnose(snapshot)
     always_stalled = (NODE_FAILED, STORAGE_FULL, STORAGE_LOCKED)
-    stalled = state in always_stalled or (state != IDLE and snapshot.waited_ms >= STALLED_MS)
+    is_overdue = state != IDLE and snapshot.waited_ms >= STALLED_MS
+    stalled = state in always_stalled or is_overdue or snapshot.outage is not None
     return ProgressVerdict(state=state, message=message, stalled=stalled)
+
+
+def link_problem(snapshot: ConsensusSnapshot) -> str:
+    """Return a message about the slow links that delay this node's blocks, or an empty string if none does.
+
+    It does not depend on a pending block, because a distant leader makes every commit slow without stalling any.
+    """
+    if snapshot.leaseless:
+        return _describe_links(_delaying_links(snapshot, proposers=snapshot.links), leader=None)
+    return _describe_links(_delaying_links(snapshot, proposers=[snapshot.leader]), leader=snapshot.leader)
 
 
 def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> ProgressVerdict | None:
@@ -366,18 +401,15 @@ def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     The possible causes are checked in order of importance, and the first one that applies wins.
     """
     view = snapshot.view
-    if snapshot.failure is not None:
-        return NODE_FAILED, f"this node has failed and must be restarted: {snapshot.failure}"
-    if snapshot.write_problem is not None:
-        return snapshot.write_problem.state, f"this node cannot write blocks: {snapshot.write_problem}"
-    if snapshot.behind is not None:
-        return CATCHING_UP, f"this node is not in sync ({snapshot.behind}); query another node"
+    if problem := _diagnose_node(snapshot):
+        return problem
     if view is None:
         return STARTING, "this node is starting"
     if view.decided:
         return COMMITTING, f"height {view.height} is decided and is being written"
     if view.missing_decided_block is not None:
-        return FETCHING_BLOCK, f"height {view.height} is decided; this node is fetching the block"
+        fetching = FETCHING_BLOCK, f"height {view.height} is decided; this node is fetching the block"
+        return _blame_links(snapshot, fetching, proposers=snapshot.links)  # any peer may be sending it
     if not view.active:
         message = "paused: resume with `agentworld time run`" if snapshot.paused else "idle: no actions are pending"
         return IDLE, message
@@ -386,9 +418,61 @@ def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
         or _diagnose_revocations(snapshot)
         or _diagnose_abstention(snapshot)
         or _diagnose_clocks(snapshot)
-        or _diagnose_proposer(snapshot, view)
-        or _diagnose_votes(view)
+        or _diagnose_dispute(snapshot)
+        or _diagnose_round(snapshot, view)
     )
+
+
+def _diagnose_node(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+    """Explain why this node cannot follow consensus at all. Return None if it can."""
+    if snapshot.failure is not None:
+        return NODE_FAILED, f"this node has failed and must be restarted: {snapshot.failure}"
+    if snapshot.write_problem is not None:
+        return snapshot.write_problem.state, f"this node cannot write blocks: {snapshot.write_problem}"
+    if snapshot.outage is not None:
+        return NO_QUORUM, f"{snapshot.outage}; it serves its last state, and accepts no actions"
+    if snapshot.behind is not None:
+        return CATCHING_UP, f"this node is not in sync ({snapshot.behind}); query another node"
+    return None
+
+
+def _diagnose_round(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str]:
+    """Explain what the current round is waiting for, and name the slow links if that is a message from a peer."""
+    state, message = _diagnose_proposer(snapshot, view) or _diagnose_votes(view)
+    if state not in (NO_PROPOSAL, PREVOTES, PRECOMMITS):
+        return state, message
+    return _blame_links(snapshot, (state, message), proposers=[view.proposer or snapshot.leader])
+
+
+def _blame_links(
+    snapshot: ConsensusSnapshot, diagnosis: tuple[str, str], *, proposers: Iterable[str | None]
+) -> tuple[str, str]:
+    """Return a diagnosis that names the slow links that delay the block, or the given one if there are none."""
+    links = _delaying_links(snapshot, proposers=proposers)
+    if not links:
+        return diagnosis
+    return SLOW_LINK, _describe_links(links, leader=None if snapshot.leaseless else snapshot.leader)
+
+
+def _delaying_links(snapshot: ConsensusSnapshot, *, proposers: Iterable[str | None]) -> dict[str, slow_links.SlowLink]:
+    """Return all slow links if the other members are no quorum, and otherwise only the slow links to ``proposers``."""
+    is_overdue = max(snapshot.waited_ms, snapshot.oldest_action_ms) >= SLOW_BLOCK_MS
+    links = {name: link for name, link in snapshot.links.items() if link.round_trip_ms or is_overdue}
+    if (view := snapshot.view) is not None:
+        fast = [name for name in snapshot.connected if name not in links]
+        if sum(ballot.weight for ballot in view.ballots if ballot.validator_id in fast) < view.quorum:
+            return links
+    return {name: links[name] for name in proposers if name in links}
+
+
+def _describe_links(links: Mapping[str, slow_links.SlowLink], *, leader: str | None) -> str:
+    """Give the figures of one link, which is the leader's if possible, and name the others."""
+    if not links:
+        return ""
+    first, *others = sorted(links, key=lambda name: (name != leader, name))
+    peer = f"the leader {first}" if first == leader else first
+    also = f" (also slow: {format_names(others)})" if others else ""
+    return f"the link to {peer} is slow: {links[first].describe()}{also}; {slow_links.REMEDY}"
 
 
 def _diagnose_quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
@@ -396,7 +480,7 @@ def _diagnose_quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str
     weight = sum(ballot.weight for ballot in reachable)
     if weight >= view.quorum:
         return None
-    missing = _format_names([ballot.validator_id for ballot in view.ballots if ballot not in reachable])
+    missing = format_names([ballot.validator_id for ballot in view.ballots if ballot not in reachable])
     if view.is_uniform():
         return (
             NO_QUORUM,
@@ -434,6 +518,10 @@ def _diagnose_clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
         "check that the validators' clocks are synchronized"
     )
     return CLOCKS_DIFFER, message
+
+
+def _diagnose_dispute(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+    return None if snapshot.dispute is None else (RESULTS_DIFFER, snapshot.dispute)
 
 
 def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
@@ -496,16 +584,26 @@ def _diagnose_votes(view: HeightView) -> tuple[str, str]:
         return COMMITTING, f"height {view.height} is decided and is being written"
     if prevotes < view.quorum:
         if view.weight(PREVOTE) >= view.quorum:
-            return (
-                SPLIT_VOTES,
-                "the validators have voted for different blocks (prevotes); waiting for the next attempt",
-            )
+            return _diagnose_failed_phase(view, PREVOTE)
         if view.proposal_valid is None and view.own_id in view.missing(PREVOTE):
             return JUDGING, f"this node is executing the block from {view.proposer or 'the leader'}"
         return PREVOTES, _describe_missing_votes(view, PREVOTE, "first-phase votes (prevotes)")
     if view.weight(PRECOMMIT) >= view.quorum:
-        return SPLIT_VOTES, "the validators have voted for different blocks (precommits); waiting for the next attempt"
+        return _diagnose_failed_phase(view, PRECOMMIT)
     return PRECOMMITS, _describe_missing_votes(view, PRECOMMIT, "second-phase votes (precommits)")
+
+
+def _diagnose_failed_phase(view: HeightView, phase: int) -> tuple[str, str]:
+    """Explain why the proposal has no quorum in a phase, although a quorum has voted."""
+    state, name, awaited = PREVOTES, "prevotes", "the proposal"
+    if phase == PRECOMMIT:
+        state, name, awaited = PRECOMMITS, "precommits", "the prevotes"
+    hashes = {ballot.validator_id: vote.block_hash for ballot in view.ballots if (vote := ballot.vote(phase))}
+    if any(block_hash not in (None, view.proposal) for block_hash in hashes.values()):
+        return SPLIT_VOTES, f"the validators have voted for different blocks ({name}); waiting for the next attempt"
+    voters = format_names([voter for voter, block_hash in hashes.items() if block_hash is None])
+    cause = f"usually because {awaited} did not arrive in time"
+    return state, f"{voters} voted for no block ({name}), {cause}; waiting for the next attempt"
 
 
 def _weight_for_proposal(view: HeightView, phase: int) -> int:
@@ -518,13 +616,14 @@ def _weight_for_proposal(view: HeightView, phase: int) -> int:
 def _describe_missing_votes(view: HeightView, phase: int, description: str) -> str:
     missing_weight = view.quorum - view.weight(phase)
     unit = "" if view.is_uniform() else "weight "
-    absent = _format_names(view.missing(phase))
+    absent = format_names(view.missing(phase))
     return (
         f"waiting for {description}: {unit}{missing_weight} more needed for a quorum of {view.quorum} "
         f"(missing: {absent})"
     )
 
 
-def _format_names(names: list[str], *, limit: int = 8) -> str:
+def format_names(names: list[str], *, limit: int = 8) -> str:
+    """Join the first ``limit`` names with commas, and count the others."""
     more = f" and {len(names) - limit} more" if len(names) > limit else ""
     return ", ".join(names[:limit]) + more

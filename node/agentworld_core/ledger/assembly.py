@@ -119,7 +119,7 @@ def assemble_block(
     failures: list[Failure] = []
     overflowed = beat_only = False
     is_timed = True
-    actions = actions[: count_fitting(actions)]
+    actions = actions[: count_fitting(actions, PROPOSAL_BYTES)]
     while True:
         trial = _Trial(chain, actions, header, clock, is_timed=is_timed)
         try:
@@ -167,13 +167,13 @@ def assemble_block(
         is_timed = False
 
 
-def count_fitting(actions: Sequence[ActionEnvelope]) -> int:
-    """Return how many leading actions fit in the byte limit of a proposal, but at least 1.
+def count_fitting(actions: Sequence[ActionEnvelope], max_bytes: int) -> int:
+    """Return how many leading actions fit in a proposal of ``max_bytes``, but at least 1.
 
     Checking this first avoids executing a batch that is too large to send.
     """
     sizes = list(accumulate(map(len, map(encode, actions))))
-    return max(1, bisect_right(sizes, PROPOSAL_BYTES - _PROPOSAL_OVERHEAD_BYTES))
+    return max(1, bisect_right(sizes, max_bytes - _PROPOSAL_OVERHEAD_BYTES))
 
 
 class _Cut(Exception):

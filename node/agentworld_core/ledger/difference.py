@@ -13,6 +13,7 @@ from itertools import zip_longest
 from typing import Any
 
 from agentworld_core.dataclass import dataclass
+from agentworld_core.ledger.engine_stack import StackDifference
 from agentworld_core.messages import ActionBatch, JournalSegmentRef, Receipt, WorldEvent
 
 _NOTHING = "nothing"
@@ -29,6 +30,7 @@ class Difference:
     - ``stated`` and ``executed`` are the field's values in the first and the second result, or "nothing" if the entry
       is missing there.
     - ``sides`` labels the two results in the message.
+    - ``engine_stack`` is set if the difference involves the engine's stack.
     """
 
     what: str
@@ -39,13 +41,20 @@ class Difference:
     stated: Any
     executed: Any
     sides: tuple[str, str] = BLOCK_AND_EXECUTION
+    engine_stack: StackDifference | None = None
 
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a JSON object. Values other than integers and strings are converted to strings."""
-        values = {item.name: getattr(self, item.name) for item in dataclasses.fields(self) if item.name != "sides"}
-        return {name: value if isinstance(value, str | int) else str(value) for name, value in values.items()}
+        names = [item.name for item in dataclasses.fields(self) if item.name not in ("sides", "engine_stack")]
+        values = {name: getattr(self, name) for name in names}
+        document = {name: value if isinstance(value, str | int) else str(value) for name, value in values.items()}
+        if self.engine_stack is None:
+            return document
+        return {**document, "engine_stack": dataclasses.asdict(self.engine_stack)}
 
     def __str__(self) -> str:
+        if self.engine_stack is not None:
+            return str(self.engine_stack)
         cause = f"action {self.action_id} (position {self.position})" if self.action_id else "the step itself"
         first_label, second_label = self.sides
         return (

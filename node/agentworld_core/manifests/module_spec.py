@@ -23,7 +23,10 @@ from agentworld_core.manifests.fields import (
 AUTOMATIC = "Automatic"
 MANUAL = "Manual"
 REAPPLY_ANNOTATION = "agentworld.dev/reapply"
-"""A new value of this annotation on a WorldModule or an AgentKey overwrites a change that was made by hand."""
+"""A new value of this annotation on a WorldModule or an AgentKey overwrites a change that was made by hand.
+
+A WorldModule is built again first, with the release that its World runs.
+"""
 
 _MAX_PARAMETERS = 64
 _MAX_PARAMETER_DEPTH = 16
@@ -49,9 +52,26 @@ def _parse_parameters(value: object) -> dict[str, Any]:
     return read_parts((str(name), _parse_parameter, item) for name, item in parameters.items())
 
 
+def _build_parameter_schema(depth: int = 0) -> dict[str, Any]:
+    """Return a schema that admits any value, except maps that are nested more deeply than ``_parse_parameter`` allows.
+
+    The API server repeats nested maps in ``managedFields``. Near 10,000 levels, it would store an object that it cannot
+    read back, and then fail to list the WorldModules of all tenants. It does not repeat the content of a list.
+    """
+    any_value = {"x-kubernetes-preserve-unknown-fields": True, "nullable": True}
+    if depth == _MAX_PARAMETER_DEPTH:
+        return {**any_value, "maxProperties": 0}
+    return {**any_value, "additionalProperties": _build_parameter_schema(depth + 1)}
+
+
 _parameters = Check(
     _parse_parameters,
-    {"type": "object", "maxProperties": _MAX_PARAMETERS, "x-kubernetes-preserve-unknown-fields": True},
+    {
+        "type": "object",
+        "maxProperties": _MAX_PARAMETERS,
+        "x-kubernetes-preserve-unknown-fields": True,
+        "additionalProperties": _build_parameter_schema(),
+    },
 )
 _entry = matching(
     r"[_a-zA-Z0-9][-._a-zA-Z0-9]*\.(py|wasm|wat)",

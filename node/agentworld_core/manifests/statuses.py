@@ -433,6 +433,8 @@ class ValidatorStatus:
     lag: Number = None  #: Number of blocks by which the validator is behind the world's latest block.
     directory_epoch: Number = None  #: Epoch of the membership directory that is active on the validator.
     revoked_set_hash: Hash = ""  #: Checksum of the set of revoked keys that the validator knows.
+    #: WebAssembly engine and CPU architecture of the validator, such as "wasmtime 51.0.0 on x86_64".
+    engine: Annotated[str, text(128)] = ""
     #: Time at which the validator last responded to the operator. It is updated only when another part of the status
     #: changes.
     last_seen_time: Time = ""
@@ -504,12 +506,18 @@ class WorldModuleStatus:
     """Most recently observed state of the WorldModule. The operator derives it, and rebuilds it if it is lost."""
 
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
-    conditions: Conditions = ()  #: Current conditions of the WorldModule: Ready, Reconciling, Stalled and Degraded.
+    #: Current conditions of the WorldModule: Ready, Reconciling, Stalled, Degraded and SecurityFixMissing.
+    conditions: Conditions = ()
     version: Annotated[str, text(64)] = ""  #: Version of the module that is active in the world.
     #: Hash of the files and parameters from which the active version was built. Not set if the active version was not
     #: deployed from this resource.
     source_hash: Annotated[str, text(64)] = ""
+    #: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown` for a release
+    #: that is newer than the operator, and not set for other WebAssembly.
+    built_by: Annotated[str, text(64)] = ""
     since_height: Number = None  #: Height of the block since which the version has been active.
+    #: Time by which the change must reach the gateways, or else Stalled becomes True. Only set during that wait.
+    progress_deadline: Time = ""
     proposal: Number = None  #: Number of the governance proposal for the latest change.
     #: Effects of the latest change on clients, such as new, changed and removed actions. At most 32 are listed.
     for_clients: Annotated[tuple[str, ...], items(text(1024), 32)] = ()
@@ -523,11 +531,13 @@ class AgentKeyStatus:
     """Most recently observed state of the AgentKey. If it is lost, the change is made again unless it is in effect."""
 
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
-    conditions: Conditions = ()  #: Current conditions of the AgentKey: Ready, Reconciling and Stalled.
+    conditions: Conditions = ()  #: Current conditions of the AgentKey: Ready, Reconciling, Stalled and KeyReused.
     #: Progress of the change, with which the operator recognizes drift or a rejection. The format is internal.
     checkpoint: Annotated[str, text(128)] = ""
     #: Height of the block in which the change came into effect. It is 0 for a change that a fork has inherited.
     since_height: Number = None
+    #: Time by which the change must reach the gateways, or else Stalled becomes True. Only set during that wait.
+    progress_deadline: Time = ""
     #: Whether an agent has ever registered with this id. If it is false unexpectedly, check spec.agentId for a typo.
     registered: bool | None = None
     proposal: Number = None  #: Number of the governance proposal for the change.

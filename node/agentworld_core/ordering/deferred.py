@@ -10,7 +10,7 @@ Nothing here is verified. Verify an entry before reporting it to a client.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -58,6 +58,9 @@ class DeferredActions:
 
     def __len__(self) -> int:
         return len(self._entries)
+
+    def __iter__(self) -> Iterator[ActionEnvelope]:
+        return (entry.action for entry in self._entries.values())
 
     def get(self, action_id: str) -> ActionEnvelope | None:
         """Return the deferred action that claims this id, or None. The action has not been verified."""

@@ -33,7 +33,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import ActorLimit, Busy, NonceUsed, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
-from agentworld_core.ordering.gap_clock import GapClock
+from agentworld_core.ordering.gap_clock import GapClock, Transit
 from agentworld_core.ordering.turns import Queue
 from agentworld_core.world.actions import envelope_id
 
@@ -41,13 +41,20 @@ SMALL_GAP_WAIT_MS = 500
 """How long an action waits for its agent's missing lower nonces, if few enough are missing to be in transit.
 
 The wait is limited, because the missing actions never arrive if a node has refused them. It is measured by the
-``GapClock``, which stops while this node has received actions that are not in the mempool yet.
+``GapClock``, which stops while this node has received actions that are not in the mempool yet. The delay of
+the slowest link is added to it.
 """
 MAX_GAP_WAIT_MS = 10_000
 """The limit of that wait in real time.
 
 It is below the sum of the sequencer's propose timeouts. Otherwise a flood of invalid actions could stop its clock until
 the other validators propose in its place.
+"""
+BACKLOG_GAP_WAIT_MS = 60_000
+"""The limit of that wait while a peer's backlog is arriving over a slow link, and blocks are being committed.
+
+The other validators have no reason to replace a sequencer that commits, so ``MAX_GAP_WAIT_MS`` then counts from the
+last commit.
 """
 LARGE_GAP_WAIT_MS = 75
 """How long an action waits for its agent's missing lower nonces, if too many are missing to be in transit.
@@ -180,7 +187,10 @@ class Mempool:
         self.batch_limits = batch_limits
         self.bytes = 0
         self.governance_keys: frozenset[bytes] = frozenset()
+        self.held_ids: frozenset[str] = frozenset()
+        """The actions that the validators disagree about. No batch takes them, or later actions of their actors."""
         self.gap_clock = GapClock()
+        self.transit = Transit()
         self._arrivals: dict[str, PendingAction] = {}
         # Indexed by actor id, then by public key. Any key may sign for an actor id that is not registered yet, and must
         # not be able to use up the nonces, the limit or the turns of another key.
@@ -513,6 +523,8 @@ class Mempool:
             entry = self._arrivals[action_id]
             actor = self._actors[entry.action.actor_id][entry.action.public_key]
             index = taken.get(actor, 0)
+            if self.held_ids and actor.actions[actor.nonces[index]][0].action_id in self.held_ids:
+                continue
             if not self._waits_for_gap(actor, index, now_ms):
                 taken[actor] = index + 1
                 yield actor.actions[actor.nonces[index]]
@@ -529,9 +541,12 @@ class Mempool:
         # At most ``max_per_actor`` actions can be in transit, so a larger gap is not expected to close.
         if nonce - expected_nonce >= self.limits.max_per_actor:
             return now_ms < entry.since_ms + LARGE_GAP_WAIT_MS
+        transit = self.transit
+        if now_ms < min(transit.backlog_until_ms, entry.since_ms + BACKLOG_GAP_WAIT_MS):
+            return now_ms < max(entry.since_ms, transit.committed_at_ms) + MAX_GAP_WAIT_MS
         if now_ms >= entry.since_ms + MAX_GAP_WAIT_MS:
             return False
-        return self.gap_clock.read(now_ms) < entry.since_gap_ms + SMALL_GAP_WAIT_MS
+        return self.gap_clock.read(now_ms) < entry.since_gap_ms + SMALL_GAP_WAIT_MS + transit.delay_ms
 
     def _remove_from_indexes(self, action: ActionEnvelope, source: str) -> None:
         actors = self._actors[action.actor_id]

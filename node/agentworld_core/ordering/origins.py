@@ -5,7 +5,8 @@ sender number for each signing key, just before the key's actions. Client number
 address. Announcements have a topic of their own, which older nodes do not subscribe to.
 
 An announcement only divides the mempool share of the peer that sent it, so a false one cannot harm the clients of other
-nodes. If one is lost, the key is treated as a sender of that peer's client 0.
+nodes. If one is lost, the key is treated as a sender of that peer's client 0. An announcement without keys
+says that the gateway has a backlog (``BACKLOG_NOTICE``).
 
 A world with player tokens is the exception, because only its members are peers. There, a number with ``AGENT_FLAG``
 makes the key's agent a source of its own, so that it gets one turn however many gateways it uses or shares with others.
@@ -48,6 +49,10 @@ class ActionOrigins:
     senders: Annotated[tuple[U64, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: equal for keys that share their turns
 
 
+BACKLOG_NOTICE = ActionOrigins((), (), ())
+"""Tells peers that more actions wait for a full link, so a missing nonce may be among them. Older nodes ignore it."""
+
+
 class OriginAnnouncer:
     """Assigns anonymous numbers to a gateway's clients, and builds the messages that announce each key's client."""
 
@@ -85,6 +90,11 @@ class OriginAnnouncer:
             ActionOrigins(*zip(*pending[start : start + MAX_KEYS_PER_MESSAGE], strict=True))
             for start in range(0, len(pending), MAX_KEYS_PER_MESSAGE)
         ]
+
+    def forget(self, keys: Iterable[bytes]) -> None:
+        """Announce these keys again with their next actions, because a peer may have missed the announcement."""
+        for key in keys:
+            self._announced.pop(key, None)
 
     def _number(self, source: str) -> int:
         if source not in self._numbers:

@@ -16,10 +16,12 @@ from agentworld_core.consensus.status import (
     ConsensusSnapshot,
     LeaseObservation,
     ProgressVerdict,
+    link_problem,
     verdict,
     world_verdict,
 )
 from agentworld_core.messages import PRECOMMIT, PREVOTE
+from agentworld_core.slow_links import SlowLink
 from tests.unit.core.consensus.bench import Bench, R, make_block, proposal, vote
 from tests.unit.core.membership.worlds import first_directory
 
@@ -53,6 +55,11 @@ def test_clock_skew_is_reported_instead_of_missing_votes(text_snapshot: Snapshot
     state, message = state_and_message(Bench(), ahead="c", waited_ms=10 * STALLED_MS)
     assert state == words.CLOCKS_DIFFER
     assert message == text_snapshot
+
+
+def test_a_dispute_is_reported_instead_of_split_votes() -> None:
+    dispute = "the validators disagree about the beat"
+    assert state_and_message(Bench(), dispute=dispute) == (words.RESULTS_DIFFER, dispute)
 
 
 def test_node_without_work_is_idle_and_never_stalled(text_snapshot: SnapshotAssertion) -> None:
@@ -180,13 +187,27 @@ def test_split_votes_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
-    bench.hear(vote("b", FIRST, PREVOTE, None), vote("c", FIRST, PREVOTE, None))
+    rival = proposal("b", FIRST, mark="rival")
+    bench.hear(vote("b", FIRST, PREVOTE, rival), vote("c", FIRST, PREVOTE, None))
     assert state_and_message(bench) == (words.SPLIT_VOTES, text_snapshot)
     other = Bench()
     other.propose(body)
     other.hear(*(vote(name, FIRST, PREVOTE, body) for name in "bc"))
-    other.hear(*(vote(name, FIRST, PRECOMMIT, None) for name in "bc"))
+    other.hear(vote("b", FIRST, PRECOMMIT, rival), vote("c", FIRST, PRECOMMIT, None))
     assert state_and_message(other) == (words.SPLIT_VOTES, text_snapshot)
+
+
+def test_votes_for_no_block_are_not_reported_as_split_votes(text_snapshot: SnapshotAssertion) -> None:
+    bench = Bench()
+    body = proposal("b", FIRST)
+    bench.propose(body)
+    bench.hear(vote("c", FIRST, PREVOTE, None), vote("d", FIRST, PREVOTE, None))
+    assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
+    other = Bench()
+    other.propose(body)
+    other.hear(*(vote(name, FIRST, PREVOTE, body) for name in "bc"))
+    other.hear(*(vote(name, FIRST, PRECOMMIT, None) for name in "bc"))
+    assert state_and_message(other) == (words.PRECOMMITS, text_snapshot)
 
 
 def test_fetching_a_decided_block_is_reported(text_snapshot: SnapshotAssertion) -> None:
@@ -245,6 +266,50 @@ def test_view_does_not_change_when_the_engine_advances() -> None:
     bench.give(HeightStarted(2, bench.directory, R(1, 0)))
     assert before is not None
     assert before.height == 1
+
+
+class TestSlowLinks:
+    DISTANT = SlowLink(round_trip_ms=1500)
+    BACKLOG = SlowLink(backlog_bytes=900_000, send_rate=125_000)
+    DOWNLOAD = SlowLink(receive_rate=125_000)
+
+    def test_slow_link_to_the_proposer_explains_a_missing_proposal(self, text_snapshot: SnapshotAssertion) -> None:
+        found = verdict_of(Bench(), leader="b", links={"b": self.DISTANT}, waited_ms=STALLED_MS)
+        assert (found.state, found.stalled, found.message) == (words.SLOW_LINK, True, text_snapshot)
+
+    def test_other_links_are_blamed_only_if_a_quorum_needs_them(self, text_snapshot: SnapshotAssertion) -> None:
+        bench = Bench()
+        bench.propose(proposal("b", FIRST))
+        one, two = {"c": self.BACKLOG}, dict.fromkeys("cd", self.BACKLOG)
+        late = {"oldest_action_ms": words.SLOW_BLOCK_MS}
+        assert verdict_of(bench, links=one, **late).state == words.PREVOTES
+        assert verdict_of(bench, links=one, connected=("a", "b", "c"), **late).state == words.SLOW_LINK
+        assert state_and_message(bench, links=two, **late) == (words.SLOW_LINK, text_snapshot)
+        assert verdict_of(bench, links=two).state == words.PREVOTES, "a backlog that delays no action is harmless"
+
+    def test_download_is_blamed_only_if_the_block_is_overdue(self) -> None:
+        bench = Bench()
+        bench.hear(*(vote(name, FIRST, PRECOMMIT, proposal("b", FIRST)) for name in "bcd"))
+        links = {"c": self.DOWNLOAD}
+        assert verdict_of(bench, links=links).state == words.FETCHING_BLOCK
+        assert verdict_of(bench, links=links, waited_ms=words.SLOW_BLOCK_MS).state == words.SLOW_LINK
+
+    def test_slow_links_hide_no_other_cause(self) -> None:
+        links = dict.fromkeys("bcd", self.DISTANT)
+        assert verdict_of(Bench(), links=links, connected=("a", "b")).state == words.NO_QUORUM
+        assert verdict_of(Bench(), links=links, dispute="they disagree").state == words.RESULTS_DIFFER
+        assert verdict_of(Bench(work=False), links=links).state == words.IDLE
+        executing = Bench(auto=False)
+        executing.propose(proposal("b", FIRST))
+        assert verdict_of(executing, links=links).state == words.JUDGING
+
+    @pytest.mark.parametrize(
+        ("slow", "leaseless", "subject"), [("b", False, "the leader b"), ("c", False, ""), ("c", True, "c")]
+    )
+    def test_idle_node_reports_slow_links_to_proposers(self, slow: str, leaseless: bool, subject: str) -> None:
+        view, links = Bench(work=False).engine.view(), {slow: self.DISTANT}
+        snapshot = ConsensusSnapshot(view=view, connected=ALL, leader="b", leaseless=leaseless, links=links)
+        assert link_problem(snapshot).removeprefix("the link to ").partition(" is slow")[0] == subject
 
 
 class TestWorldVerdict:

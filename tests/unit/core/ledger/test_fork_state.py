@@ -205,9 +205,29 @@ def test_a_fork_inherits_the_seed_and_the_fuel_limit_unless_its_genesis_sets_the
         assert (SeedRecord.read(tree), fuel_limit_of(tree)) == (SeedRecord(seed_digest(seed)), limit)
 
 
+def test_only_a_world_like_an_in_process_one_can_set_or_inherit_a_large_fuel_limit(chain: Chain) -> None:
+    large = fork_genesis(export_fork_state(chain.state), fuel_limit=10**13)
+    heir = fork_genesis(export_fork_state(chain_from_genesis(large)), name="third")
+    check_genesis(heir)
+    for genesis, name in ((large, "other"), (heir, "third")):
+        parameters = dataclasses.replace(genesis.parameters, leaseless=False)
+        on_nodes = solo_genesis(
+            name, signer("solo"), signer("new-gov"), parameters=parameters, created_at_ms=9_000, modules=genesis.modules
+        )
+        with pytest.raises(InvalidField, match="only in an in-process world"):
+            check_genesis(on_nodes)
+
+
 @pytest.mark.parametrize(
     ("rules", "name", "value"),
-    [(3, "random_seed", "7"), (3, "fuel_limit", 10**8), (4, "fuel_limit", 10**6 - 1), (4, "fuel_limit", 10**10 + 1)],
+    [
+        (3, "random_seed", "7"),
+        (3, "fuel_limit", 10**8),
+        (4, "fuel_limit", 10**6 - 1),
+        (4, "fuel_limit", 10**10 + 1),
+        (5, "fuel_limit", 10**10 + 1),
+        (6, "fuel_limit", 10**13 + 1),
+    ],
 )
 def test_a_genesis_with_an_invalid_setting_is_refused(chain: Chain, rules: int, name: str, value: Any) -> None:
     with pytest.raises(InvalidField, match=rf"parameters\.{name}"):
