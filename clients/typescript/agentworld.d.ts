@@ -383,6 +383,7 @@ export type PlayerWorld = {
     paused: boolean;
     description: any;
     agent_id?: string;
+    stalled?: boolean;
 };
 /**
  * An agent's view of the world after the block at `height`.

@@ -22,6 +22,7 @@ from agentworld_client.action_socket import ActionSocket, Result, is_temporary_r
 from agentworld_client.credentials import Credentials
 from agentworld_client.errors import GatewayError, GatewayUnreachable, nonsense, unreachable, without_credentials
 from agentworld_client.resend_order import ResendOrder
+from agentworld_client.transfer import Transfer
 from agentworld_client.transport import ACCEPT_JSON, CONNECT_SECONDS, HttpTransport, Retries, log, parse_object
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.bounded_dict import BoundedDict
@@ -136,9 +137,11 @@ class ActionSender:
                 deadline, restarts = now() + transport.request_timeout, 0
                 continue
             if result is not None:
-                transport.is_outage_logged = False
+                transport.note_success()
                 return result
             restarts += 1
+            if now() >= deadline > started_at:  # the lost connection had postponed the deadline, so it was moving
+                deadline = now() + transport.request_timeout
 
     async def _join(self, handshake: _Handshake, action: ActionEnvelope, url: str) -> None:
         self.order.hold(action)
@@ -186,7 +189,9 @@ class ActionSender:
 
     async def _post(self, action: ActionEnvelope, url: str, *, wait: bool, seconds: float) -> Result:
         path, data = submission_path(wait=wait), encode(Actions((action,)))
-        body = await self._transport.request_once(url, "POST", path, data=data, headers=ACCEPT_JSON, seconds=seconds)
+        body = await self._transport.request_once(
+            url, "POST", path, data=data, headers=ACCEPT_JSON, transfer=Transfer(seconds)
+        )
         (result,) = parse_results(parse_object(path, body), 1)
         if is_temporary_refusal(result):
             self.order.hold(action)
@@ -247,7 +252,13 @@ class ActionSender:
         # Half of the attempt's time is left for HTTP.
         async with asyncio.timeout(min(HANDSHAKE_SECONDS, self._transport.request_timeout / 2)):
             upgraded = await self._transport.open_socket(address, credentials, path=path)
-            socket = ActionSocket(upgraded, url, order=self.order, on_failure=partial(self._fall_back, url))
+            socket = ActionSocket(
+                upgraded,
+                url,
+                order=self.order,
+                on_failure=partial(self._fall_back, url),
+                timeout_seconds=self._transport.request_timeout,
+            )
             try:
                 await socket.confirm()
             except BaseException:

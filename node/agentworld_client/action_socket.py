@@ -2,6 +2,10 @@
 
 A connection is never repaired. When it ends, its unanswered actions get the result None, and ``action_sender`` sends
 them again. It has one task and one timer, regardless of the number of actions.
+
+On a slow link, an action or a ping can wait for minutes behind earlier actions. That time does not count as silence,
+because sending the actions again would only lengthen the queue. A result confirms that the gateway has read the stream
+up to its action, and ``progress`` explains how the bytes after that position are followed.
 """
 
 from __future__ import annotations
@@ -13,10 +17,12 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.errors import retry_after_ms, unreachable, without_credentials
+from agentworld_client.errors import NO_QUORUM, retry_after_ms, unreachable, without_credentials
+from agentworld_client.progress import PROXY_BYTES_PER_SECOND, LinkMeter, extend_deadline
 from agentworld_client.resend_order import Lane, ResendOrder, lane_of
 from agentworld_client.transport import log
 from agentworld_core.codec import decode_value, encode
+from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, MalformedEncoding
 from agentworld_core.messages import ActionEnvelope
 
@@ -27,6 +33,7 @@ IDLE_CHECKS = 6
 MAX_REFUSED_LANES = 65_536
 _MIN_TIMER_SECONDS = 0.05  # limits how often the timer scans all unanswered actions
 _FLUSH_BYTES = 32 * 1024  # the gateway can verify these actions while the program signs more
+_MIN_MOVED_BYTES = 1024  # the kernel of a suspended gateway still acknowledges pings and a few actions
 _NORMAL_CLOSURE = aiohttp.WSCloseCode.OK.to_bytes(2)
 
 Result = dict[str, Any]
@@ -38,14 +45,37 @@ def is_temporary_refusal(result: Mapping[str, Any]) -> bool:
     return isinstance(error, dict) and bool(error.get("retryable") or retry_after_ms(error))
 
 
+def lacks_quorum(result: Mapping[str, Any]) -> bool:
+    """Return whether a gateway has refused an action because it cannot reach a quorum. Another one may do so."""
+    error = result.get("error")
+    return isinstance(error, dict) and error.get("reason") == NO_QUORUM
+
+
+@dataclass(eq=False)
+class _Sent:
+    """An action without a result. ``end`` is the position in the stream after its frame."""
+
+    action: ActionEnvelope
+    future: asyncio.Future[Result | None]
+    deadline: float
+    end: int
+
+
 class ActionSocket:
     """An upgraded connection to the gateway at ``url``. Call ``confirm``, and then keep ``run`` running.
 
     ``on_failure`` is called at most once, if the connection fails in a way that another one would probably repeat.
+    ``timeout_seconds`` is the silence that an action tolerates while it is on its way.
     """
 
     def __init__(
-        self, socket: aiohttp.ClientWebSocketResponse, url: str, *, order: ResendOrder, on_failure: Callable[[], None]
+        self,
+        socket: aiohttp.ClientWebSocketResponse,
+        url: str,
+        *,
+        order: ResendOrder,
+        on_failure: Callable[[], None],
+        timeout_seconds: float,
     ):
         self._socket, self._url, self._order, self._on_failure = socket, url, order, on_failure
         # aiohttp needs a system call for each message, and cannot close a connection without waiting for its peer.
@@ -56,7 +86,11 @@ class ActionSocket:
             raise aiohttp.ServerDisconnectedError
         self._transport = connection.transport
         self._loop = asyncio.get_running_loop()
-        self._unanswered: dict[str, tuple[ActionEnvelope, asyncio.Future[Result | None], float]] = {}
+        self._unanswered: dict[str, _Sent] = {}
+        self._timeout_seconds = timeout_seconds
+        self._meter = LinkMeter(self._transport)
+        self._confirmed_end = self._sampled_end = 0  # how far the gateway has read: now, and at the previous sample
+        self._unconfirmed_bytes = 0  # they have left this machine, and may be queued in a proxy
         self._refused_nonces: dict[Lane, set[int]] = {}
         self._outbox = bytearray()
         self._check_at = self._loop.time() + CHECK_SECONDS
@@ -104,11 +138,11 @@ class ActionSocket:
     def send(self, action: ActionEnvelope, deadline: float) -> asyncio.Future[Result | None]:
         """Send an action, and return a future for its result, which is None if the connection ends first.
 
-        The future raises GatewayUnreachable at the loop time ``deadline``.
+        The future raises GatewayUnreachable at the loop time ``deadline``, or later if the link is still busy with it.
         """
         self._write(aiohttp.WSMsgType.BINARY, encode(action))
         future: asyncio.Future[Result | None] = self._loop.create_future()
-        self._unanswered[action.action_id] = action, future, deadline
+        self._unanswered[action.action_id] = _Sent(action, future, deadline, self._meter.written_bytes)
         self._idle_checks = 0
         if (nonces := self._refused_nonces.get(lane_of(action))) is not None:
             nonces.discard(action.nonce)
@@ -136,10 +170,10 @@ class ActionSocket:
         self._flush()
         self._transport.abort()
         self._response.close()
-        for action, future, _ in self._unanswered.values():
-            if not future.done():
-                self._order.hold(action)
-                future.set_result(None)
+        for sent in self._unanswered.values():
+            if not sent.future.done():
+                self._order.hold(sent.action)
+                sent.future.set_result(None)
         self._unanswered.clear()
 
     def _lose(self, reason: str) -> None:
@@ -161,7 +195,9 @@ class ActionSocket:
         if action_id not in self._unanswered:
             return  # it has timed out
         self._has_answered = True
-        action, future, _ = self._unanswered.pop(action_id)
+        sent = self._unanswered.pop(action_id)
+        action, future = sent.action, sent.future
+        self._confirmed_end = max(self._confirmed_end, sent.end)
         if "error" in result:
             del result["action_id"]  # a refusal over HTTP has none, and callers may tell results apart by it
         if "error" in result and is_temporary_refusal(result):
@@ -170,23 +206,43 @@ class ActionSocket:
                 self._order.hold(action)  # now, because another task may send a later action before this one wakes
         if not future.done():
             future.set_result(result)
-        if not self.takes_actions or len(self._refused_nonces) > MAX_REFUSED_LANES:
+        if not self.takes_actions or lacks_quorum(result) or len(self._refused_nonces) > MAX_REFUSED_LANES:
             self.retire()
 
     def _on_timer(self) -> None:
         now = self._loop.time()
-        if overdue := [action_id for action_id, (_, _, deadline) in self._unanswered.items() if deadline <= now]:
+        self._follow_progress(now)
+        if overdue := [action_id for action_id, sent in self._unanswered.items() if self._expiry_of(sent) <= now]:
             self._time_out(overdue)
         if self._check_at <= now:
             self._check_at = now + CHECK_SECONDS
             self._check()
         if not self._is_closed:
-            next_at = min([self._check_at, *(deadline for _, _, deadline in self._unanswered.values())])
+            next_at = min([self._check_at, *map(self._expiry_of, self._unanswered.values())])
             self._timer = self._loop.call_at(max(next_at, now + _MIN_TIMER_SECONDS), self._on_timer)
+
+    def _follow_progress(self, now: float) -> None:
+        """Postpone the deadlines of the actions that are still on their way, if the link has moved data."""
+        delivery = self._meter.sample()
+        uploaded_bytes = delivery.acknowledged_bytes if delivery.is_pending else 0
+        if delivery.received_bytes or uploaded_bytes >= _MIN_MOVED_BYTES:
+            self._silent_checks = 0
+        moved_bytes = max(uploaded_bytes, self._confirmed_end - self._sampled_end)
+        self._sampled_end = self._confirmed_end
+        self._unconfirmed_bytes = max(0, self._meter.written_bytes - delivery.unsent_bytes - self._confirmed_end)
+        if moved_bytes >= _MIN_MOVED_BYTES:
+            for sent in self._unanswered.values():
+                if sent.end > self._confirmed_end:
+                    sent.deadline = extend_deadline(sent.deadline, moved_bytes, now=now, seconds=self._timeout_seconds)
+
+    def _expiry_of(self, sent: _Sent) -> float:
+        """Return the deadline of an action, plus the time in which a proxy may still be forwarding it."""
+        queued_bytes = min(max(0, sent.end - self._confirmed_end), self._unconfirmed_bytes)
+        return sent.deadline + queued_bytes // PROXY_BYTES_PER_SECOND
 
     def _time_out(self, action_ids: list[str]) -> None:
         for action_id in action_ids:
-            _, future, _ = self._unanswered.pop(action_id)
+            future = self._unanswered.pop(action_id).future
             if not future.done():
                 future.set_exception(unreachable(self._url, TimeoutError()))
         if not self._has_answered:
@@ -203,14 +259,16 @@ class ActionSocket:
         self._silent_checks += 1
         if self._silent_checks == 2:
             self._write(aiohttp.WSMsgType.PING)
-        elif self._silent_checks > 2:
+        elif self._silent_checks > 2 + self._unconfirmed_bytes // (PROXY_BYTES_PER_SECOND * CHECK_SECONDS):
             self._lose("no response to a ping")
 
     def _write(self, opcode: int, data: bytes = b"") -> None:
         """Queue a frame. The frames of one turn of the event loop are written together."""
         if not self._outbox:
             self._loop.call_soon(self._flush)
-        self._outbox += _build_frame(opcode, data)
+        frame = _build_frame(opcode, data)
+        self._outbox += frame
+        self._meter.written_bytes += len(frame)
         if len(self._outbox) >= _FLUSH_BYTES:
             self._flush()
 

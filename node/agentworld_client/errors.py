@@ -117,6 +117,7 @@ class VerificationFailed(AgentWorldError):
 
     ``cause_code`` is the error code of the failed check, and ``place`` names the wrong field, such as
     ``block.state_root``. If a replay gave a different result, ``difference`` describes the first action that differs.
+    The ``reason`` is then ``engine_stack`` if another engine might give the block's result.
     """
 
     code: ClassVar[str] = "verification_failed"
@@ -131,7 +132,12 @@ class VerificationFailed(AgentWorldError):
         place: str | None = None,
         difference: Difference | None = None,
     ):
-        super().__init__(message if difference is None else f"{message}; {difference}", field=f"height {height}")
+        involves_stack = difference is not None and difference.engine_stack is not None
+        super().__init__(
+            message if difference is None else f"{message}; {difference}",
+            field=f"height {height}",
+            reason="engine_stack" if involves_stack else None,
+        )
         self.height = height
         self.cause_code = cause_code
         self.place = place
@@ -149,8 +155,16 @@ class VerificationFailed(AgentWorldError):
 
 # Validation of addresses, and errors for requests that get no response or an unexpected one.
 
+NO_QUORUM = "no_quorum"
+"""The reason with which a gateway refuses an action that another gateway may be able to deliver."""
+NO_ROUTE = "no_route"
+"""The reason of an error for the plain 404 with which Traefik responds while a Service has no endpoint."""
+
+_NO_ROUTE_BODY = b"404 page not found"
+_PROXY_ERROR_STATUSES = (502, 503, 504)
 _HTTP_UNAUTHORIZED = 401
 _HTTP_FORBIDDEN = 403
+_HTTP_NOT_FOUND = 404
 _HTTP_TOO_LARGE = 413
 _HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
@@ -160,6 +174,7 @@ _NOT_TLS_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENG
 """The names that the versions of OpenSSL have for a response that is not TLS."""
 _NOT_YET_VALID, _EXPIRED, _WRONG_HOST_NAME, _WRONG_IP_ADDRESS = 9, 10, 62, 64  # OpenSSL's X509_V_ERR codes
 _CHECK_ADDRESS_REMEDY = "check the URL, or try another node"
+_NO_BACKEND_REMEDY = "check the URL, and that a gateway is ready behind it (on Kubernetes: kubectl get aw)"
 _WRONG_ADDRESS_REMEDY = "use the URL of a gateway; `agentworld list` shows the URLs of local worlds"
 
 
@@ -219,6 +234,11 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
         "retry_after_ms": retry_after_header_ms(headers),
         "remedy": _WRONG_ADDRESS_REMEDY,
     }
+    if status in _PROXY_ERROR_STATUSES:
+        document |= {
+            "message": f"HTTP {status} from {redacted_url}: a proxy got no response from a gateway",
+            "remedy": _NO_BACKEND_REMEDY,
+        }
     if status == _HTTP_UNAUTHORIZED:
         document |= {
             "message": f"HTTP {status} from {redacted_url}, which requires authentication",
@@ -241,6 +261,18 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
     return GatewayError(document, status=status)
 
 
+def _no_route(url: str) -> GatewayError:
+    redacted_url = without_credentials(url)
+    document = {
+        "code": "not_a_gateway",
+        "reason": NO_ROUTE,
+        "message": f"HTTP 404 from {redacted_url}, which is not an agentworld gateway or has no route to one",
+        "retryable": True,
+        "remedy": _NO_BACKEND_REMEDY,
+    }
+    return GatewayError(document, status=_HTTP_NOT_FOUND)
+
+
 def refusal(
     url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO_HEADERS
 ) -> GatewayError | GatewayUnreachable:
@@ -248,6 +280,8 @@ def refusal(
 
     The result is a GatewayError, or GatewayUnreachable if the node is still starting.
     """
+    if status == _HTTP_NOT_FOUND and body.strip() == _NO_ROUTE_BODY:
+        return _no_route(url)
     try:
         document = json.loads(body)["error"]
         if not isinstance(document, dict) or "code" not in document:
@@ -270,6 +304,17 @@ def is_denied(error: AgentWorldError) -> bool:
     """Return whether a gateway or a proxy has denied a request because of its credentials, or for its lack of TLS."""
     is_denying_status = isinstance(error, GatewayError) and error.status in (_HTTP_UNAUTHORIZED, _HTTP_FORBIDDEN)
     return is_denying_status or error.code in (Unauthenticated.code, TlsRequired.code)
+
+
+def is_read_failure(error: AgentWorldError) -> bool:
+    """Return whether data could not be read, because of this machine, the network or the credentials.
+
+    Such an error is no evidence that the data is invalid.
+    """
+    if error.code == "blob_corrupt":  # a retry may succeed after a repair, but the source does have invalid data
+        return False
+    is_unavailable = error.retryable if isinstance(error, GatewayError) else error.wire == NotAvailable.wire
+    return is_unavailable or is_denied(error) or isinstance(error.__cause__, OSError)
 
 
 def is_internal_route(error: AgentWorldError) -> bool:

@@ -84,7 +84,9 @@ class EventStreams:
                 error = search.explain(url, failure)
                 disconnected_seconds = cursor.record_error(url, error)
                 backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
-                if is_hopeless or disconnected_seconds + backoff.delay > timeout:
+                failing_seconds = disconnected_seconds + backoff.delay
+                is_wrong_address = self._transport.is_wrong_address(error, failing_seconds=failing_seconds)
+                if is_hopeless or is_wrong_address or failing_seconds > timeout:
                     raise error from error.__cause__
             await asyncio.sleep(backoff.delay)
             backoff.increase()
@@ -162,8 +164,9 @@ async def _parse_events(
     buffer, height = bytearray(), 0
     async for chunk in response.content.iter_any():
         buffer += chunk
-        *lines, rest = buffer.split(b"\n")
-        buffer = bytearray(rest)
+        lines: list[bytearray] = []
+        if b"\n" in chunk:  # a slow link delivers a long line in thousands of chunks, and each split copies the buffer
+            *lines, buffer = buffer.split(b"\n")
         for line in lines:
             if line.startswith(b"data: "):
                 try:

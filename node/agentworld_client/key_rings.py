@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import logging
-import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ from typing import Protocol
 
 from agentworld_client.agent_keys import PREVIOUS_SEED_ENTRY, SEED_ENTRY, SEED_VARIABLE, derive_key
 from agentworld_client.keys import generate, load, save
+from agentworld_client.util.file_locks import locked_directory
 from agentworld_client.util.files import sync_directory
 from agentworld_client.util.os_errors import system_refused
 from agentworld_client.util.own_files import list_own
@@ -199,14 +199,8 @@ def _load_usable(paths: list[Path]) -> Iterator[Ed25519Signer]:
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
     """Keep other processes from replacing keys in a directory. Raise an OSError as an AgentWorldError."""
-    import fcntl  # here, so that clients can import this module on Windows
-
     try:
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with locked_directory(directory):
             yield
-        finally:
-            os.close(descriptor)
     except OSError as error:
         raise system_refused(error, "cannot replace a key file", path=directory) from error

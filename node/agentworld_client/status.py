@@ -18,6 +18,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import is_hash, is_key_id
 from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
+from agentworld_core.terminal import printable
 
 ISSUER_PENDING = "pending"
 """The value of ``issuer_problem`` until the node has tried to fetch the issuer's keys."""
@@ -29,11 +30,15 @@ STOPPING = "stopping"
 NO_PEER = "no peer is connected"
 NOT_COMPARED = "it has not compared its revocations with a quorum of the members yet"
 
+MAX_MISSED_BLOCKS = 8
+"""A gateway may miss this many blocks when the validators fail. If it misses more, the world runs without it."""
+
 NEARLY_FULL_PERCENT = 80
 """The disk usage at which a volume should be enlarged. Resizing takes time, and new blocks keep arriving."""
 
 _MAX_ITEMS = 4096
 _MAX_NAME_LENGTH, _MAX_SENTENCE_LENGTH = 256, 1024
+_MAX_ENGINE_LENGTH = 128
 _VERDICT_STATE = re.compile(r"[A-Z][A-Za-z0-9]{0,63}")
 
 _T = TypeVar("_T")
@@ -98,12 +103,20 @@ def _sentence(value: object) -> str:
     return _text(value, limit=_MAX_SENTENCE_LENGTH)
 
 
+def _engine(value: object) -> str:
+    return printable(_text(value))[:_MAX_ENGINE_LENGTH]
+
+
 def _hash(value: object) -> str:
     return str(value) if is_hash(value) else ""
 
 
 def _hash_or_none(value: object) -> str | None:
     return _hash(value) or None
+
+
+def _hashes_or_none(value: object) -> tuple[str, ...] | None:
+    return tuple(str(item) for item in _items(value) if is_hash(item)) if isinstance(value, list) else None
 
 
 def _key_id(value: object) -> str:
@@ -364,6 +377,10 @@ class NodeStatus:
     """The highest protocol version that the node supports; earlier releases do not report it."""
     data_format: int = _json_field(_number)
     """The format of its data directory; 0.1.0 does not report it."""
+    engine: str = _json_field(_engine)
+    """The WebAssembly engine and the CPU, such as ``wasmtime 51.0.0 on x86_64``; 0.3.0 does not report it."""
+    engine_problem: str = _json_field(_sentence)
+    """Why the engine has failed its test at the start of the node, which then cannot run modules."""
     genesis_hash: str = _json_field(_hash)
     uptime_ms: int = _json_field(_number)
     head: Head = _json_field(_parser_for(Head))
@@ -373,6 +390,8 @@ class NodeStatus:
     """The membership directory that is active at the next height."""
     pending: Epoch | None = _json_field(_pending, "pending_directory")
     """The next membership directory, if a block has announced one."""
+    upgrade_due: bool = _json_field(_flag)
+    """Whether the node's next block raises the world's protocol version; 0.3.0 does not report it."""
     revoked_set_hash: str = _json_field(_hash, "revocations.set_hash")
     revoked: tuple[str, ...] = _json_field(_key_ids, "revocations.key_ids")
     checkpoint_ms: int = _json_field(_number, "revocations.checkpoint_ms")
@@ -401,6 +420,8 @@ class NodeStatus:
     mempool_actions: int = _json_field(_number, "mempool.actions")
     connected_peers: tuple[str, ...] = _json_field(_texts, "peers.connected")
     expected_peers: int = _json_field(_number, "peers.expected")
+    link_problem: str = _json_field(_sentence, "peers.link_problem")
+    """The slow links that delay the node's blocks, with their figures; empty if the node has found none."""
     members: tuple[MemberSeen, ...] = _json_field(_members_seen)
     """The other members of the active membership directory; earlier releases report none."""
     storage_state: str = _json_field(_text, "storage.state")
@@ -421,6 +442,8 @@ class NodeStatus:
     """The height up to which the bucket is complete."""
     bucket_late: str = _json_field(_sentence, "storage.bucket_late")
     """The reason why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
+    bucket_other_worlds: tuple[str, ...] | None = _json_field(_hashes_or_none, "storage.bucket_other_worlds")
+    """The genesis hashes of other worlds of this name in the bucket; None if the node has not listed the bucket."""
     state_bytes: int = _json_field(_number, "state.bytes")
     """The size of the world's state, as counted toward its limit."""
     state_limit_bytes: int = _json_field(_number, "state.limit_bytes")

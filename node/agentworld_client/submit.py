@@ -12,6 +12,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value, encode
+from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import make_action, sign_action
@@ -104,12 +105,26 @@ async def submit_all(
     receipts: list[dict[str, Any]] = []
     for chunk in _chunks(actions):
         try:
-            receipts += await client.submit(chunk, wait=wait)
+            results = await client.submit(chunk, wait=wait)
         except (GatewayError, GatewayUnreachable) as error:
             if not receipts:
                 raise
             return receipts + error_results(actions[len(receipts) :], error)
+        receipts += results
+        if (refusal := _find_not_available(results)) is not None:
+            # If the stall ended now, later actions would be committed first, and the refused ones could never be.
+            unsent = actions[len(receipts) :]
+            return receipts + [{"action_id": action.action_id, "error": dict(refusal)} for action in unsent]
     return receipts
+
+
+def _find_not_available(results: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
+    """Return the first retryable ``not_available`` error in the results, or None."""
+    for result in results:
+        error = result.get("error")
+        if isinstance(error, dict) and error.get("code") == NotAvailable.code and error.get("retryable"):
+            return error
+    return None
 
 
 def _chunks(actions: Sequence[ActionEnvelope]) -> Iterator[list[ActionEnvelope]]:

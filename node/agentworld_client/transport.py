@@ -2,7 +2,7 @@
 
 A request that fails with a retryable error is repeated with exponential backoff and jitter. If the client has several
 gateway addresses, each retry goes to the next one. Every request can be repeated safely: reads have no effect, and
-submissions are idempotent by action id.
+submissions are idempotent by action id. An attempt times out on silence, however long its transfer takes.
 
 A client may list a gateway both with http:// and with https://, so that it keeps working while TLS is turned on or off.
 An address with the wrong scheme is then skipped without a delay.
@@ -13,14 +13,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import functools
-import io
 import json
 import logging
 import math
 import random
 import re
 import ssl
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -30,6 +29,7 @@ import aiohttp
 from agentworld_client.credential_lookup import CredentialLookup, has_password, token_of_links
 from agentworld_client.credentials import Credentials, PinnedCertificate
 from agentworld_client.errors import (
+    NO_ROUTE,
     GatewayError,
     GatewayUnreachable,
     checked_addresses,
@@ -40,6 +40,7 @@ from agentworld_client.errors import (
     unreachable,
     without_credentials,
 )
+from agentworld_client.transfer import Transfer
 from agentworld_core.access import INVALID_TOKEN
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError, Paused, TlsRequired, Unauthenticated
@@ -53,13 +54,17 @@ ACCEPT_CBOR = {"Accept": CBOR}
 ACCEPT_JSON = {"Accept": "application/json"}
 CONNECT_SECONDS = 5.0
 MAX_ANSWER_BYTES = 32 * 1024 * 1024
-_MAX_UNSTREAMED_BODY_BYTES = 512 * 1024
 MIN_BACKOFF_SECONDS = 0.1
 MAX_BACKOFF_SECONDS = 2.0
+UNKNOWN_ROUTE_SECONDS = 5.0
+"""A proxy's plain 404 may also mean a mistyped URL. Until a gateway has responded, it is retried only this long."""
 _WARN_AT_BACKOFF_SECONDS = 0.5
 """The user is warned of an unreachable gateway once the backoff has grown to this many seconds."""
 # The warning that the world is paused is repeated only after this many seconds without a "paused" response.
 _PAUSE_WARNING_GAP_SECONDS = 60.0
+# The status is small, and a control plane waits for that of every node. A node must not delay it by sending slowly.
+_FIXED_DEADLINE_PATH = "/v1/status"
+_CONNECT_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
 _STREAM_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS, sock_read=60)
 _JITTER = random.SystemRandom()  # unlike a seeded generator, it differs between forked processes
 
@@ -84,7 +89,7 @@ class HttpTransport:
     ):
         self.url, *self._other_urls = checked_addresses(url)
         self.patience = patience
-        self.request_timeout = request_timeout or math.inf  # for aiohttp, zero means no limit
+        self.request_timeout = request_timeout or math.inf  # zero means no limit
         self._session = session
         self._owns_session = session is None
         self.max_answer_bytes = max_answer_bytes
@@ -99,6 +104,7 @@ class HttpTransport:
         self.revocations = 0  # counts the requests that were denied because the client may no longer do anything
         self.paused_at = -math.inf  # when a gateway last reported that the world is paused
         self.is_outage_logged = False
+        self._has_reached_gateway = False
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -109,7 +115,7 @@ class HttpTransport:
         """Create the connection pool, unless the caller has provided a session."""
         if self._owns_session:
             connector = aiohttp.TCPConnector(limit=self._connections)
-            self._session = aiohttp.ClientSession(connector=connector, timeout=_timeout_of(math.inf))
+            self._session = aiohttp.ClientSession(connector=connector, timeout=_CONNECT_TIMEOUT)
 
     async def close(self) -> None:
         """Close the connection pool, unless the caller has provided the session. This is idempotent."""
@@ -121,6 +127,14 @@ class HttpTransport:
         """Switch to the next gateway address, in round-robin order."""
         self._other_urls.append(self.url)
         self.url = self._other_urls.pop(0)
+
+    def note_success(self) -> None:
+        """Record that a gateway has answered a request."""
+        self.is_outage_logged, self._has_reached_gateway = False, True
+
+    def is_wrong_address(self, error: AgentWorldError, *, failing_seconds: float) -> bool:
+        """Return whether a request that has been failing for this long probably has a mistyped URL."""
+        return error.reason == NO_ROUTE and not self._has_reached_gateway and failing_seconds > UNKNOWN_ROUTE_SECONDS
 
     async def request(
         self, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
@@ -134,13 +148,16 @@ class HttpTransport:
         retries: Retries | None = None
         while True:
             url = self.url  # a concurrent request may fail over in the meantime
+            transfer = Transfer(self.request_timeout)
             try:
-                body = await self.request_once(url, method, path, data=data, headers=headers)
+                body = await self.request_once(url, method, path, data=data, headers=headers, transfer=transfer)
             except (GatewayError, GatewayUnreachable) as failure:
+                if isinstance(failure, GatewayUnreachable):
+                    started_at = transfer.progress_at  # a long transfer that breaks must not have used up its retries
                 retries = retries or Retries(self, started_at, wait_seconds=_requested_wait(path))
                 await retries.wait(url, failure)
             else:
-                self.is_outage_logged = False
+                self.note_success()
                 return body
 
     async def request_once(
@@ -151,19 +168,26 @@ class HttpTransport:
         *,
         data: bytes | None = None,
         headers: Mapping[str, str] = ACCEPT_CBOR,
-        seconds: float | None = None,
+        transfer: Transfer | None = None,
     ) -> bytes:
         """Send a request to one gateway without retries, and return the response body.
 
-        Raises GatewayError for an error response, and GatewayUnreachable if there is none within ``seconds``, which
-        defaults to ``request_timeout``.
+        Raises GatewayError for an error response, and GatewayUnreachable at the deadline of ``transfer``. By default,
+        the gateway may be silent for ``request_timeout``.
         """
-        timeout = _timeout_of(seconds or self.request_timeout)
+        transfer = transfer or Transfer(self.request_timeout)
         if data is not None:
             headers = {**headers, "Content-Type": CBOR}
         try:
-            async with await self._send(url, method, path, data, headers, timeout) as response:
-                body = await read_body(response, self.max_answer_bytes)
+            async with (
+                transfer.enforce(),
+                await self._send(url, method, path, transfer.wrap_body(data), headers, _CONNECT_TIMEOUT) as response,
+            ):
+                if path == _FIXED_DEADLINE_PATH:
+                    body = await read_body(response, self.max_answer_bytes)
+                else:
+                    transfer.note_response()
+                    body = await read_body(response, self.max_answer_bytes, on_bytes=transfer.note_bytes)
                 if response.content_type == "text/html":
                     raise no_gateway(url, response.status, response.headers)
                 if response.status >= 300:
@@ -185,6 +209,7 @@ class HttpTransport:
                 raise self._note_refusal(_refusal_of(url, response, body))
             if response.content_type == "text/html":  # such as the login page of a proxy
                 raise no_gateway(url, response.status, response.headers)
+            self._has_reached_gateway = True
             try:
                 yield response
             finally:
@@ -215,7 +240,7 @@ class HttpTransport:
         url: str,
         method: str,
         path: str,
-        data: bytes | None,
+        data: aiohttp.Payload | bytes | None,
         headers: Mapping[str, str],
         timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp applies it
     ) -> aiohttp.ClientResponse:
@@ -227,12 +252,10 @@ class HttpTransport:
         url, candidates = self._credentials.resolve(url)
         credentials = next(candidates)
         while True:
-            # A large body is streamed in chunks, so that writing it does not block the event loop.
-            stream = io.BytesIO(data) if data is not None and len(data) > _MAX_UNSTREAMED_BODY_BYTES else data
             response = await session.request(
                 method,
                 url + path,
-                data=stream,
+                data=data,
                 headers=_with_token(headers, credentials),
                 timeout=timeout,
                 ssl=_ssl_option(url, credentials.tls),
@@ -287,10 +310,11 @@ class Retries:
         delay = backoff_delay(self._failures, initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         seconds = max(delay * _JITTER.uniform(0.5, 1.0), error.retry_after_ms / 1000)
         is_too_late = now + seconds > max(self._deadline, transport.paused_at + patience)
-        if is_too_late or not self._search.is_retryable(error):
+        is_wrong_address = transport.is_wrong_address(error, failing_seconds=now + seconds - self._started_at)
+        if is_too_late or is_wrong_address or not self._search.is_retryable(error):
             raise error from error.__cause__
-        is_outage = isinstance(error, GatewayUnreachable) and delay >= _WARN_AT_BACKOFF_SECONDS
-        if is_outage and not transport.is_outage_logged:
+        is_outage = isinstance(error, GatewayUnreachable) or error.code == "not_a_gateway"
+        if is_outage and delay >= _WARN_AT_BACKOFF_SECONDS and not transport.is_outage_logged:
             transport.is_outage_logged = True
             log.warning("%s; retrying for up to %g s", error.message, patience)
         transport.retries += 1
@@ -343,10 +367,6 @@ class SchemeSearch:
         return error.retryable or (error.code == TlsRequired.code and has_tls_address)
 
 
-def _timeout_of(seconds: float) -> aiohttp.ClientTimeout:
-    return aiohttp.ClientTimeout(total=seconds if math.isfinite(seconds) else None, sock_connect=CONNECT_SECONDS)
-
-
 def _requested_wait(path: str) -> int:
     """Return for how many seconds a request asks the gateway to wait for a block."""
     found = re.search(r"[?&](?:wait_s|timeout_s)=(\d+)", path)
@@ -393,10 +413,13 @@ def parse_object(path: str, body: bytes) -> dict[str, Any]:
         raise nonsense(path, "expected a JSON object") from error
 
 
-async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
+async def read_body(
+    response: aiohttp.ClientResponse, limit: int, *, on_bytes: Callable[[int], None] = lambda _count: None
+) -> bytes:
     """Return the body of a response. Raise GatewayError as soon as it exceeds ``limit`` bytes."""
     body = bytearray()
     async for chunk in response.content.iter_any():
+        on_bytes(len(chunk))
         body += chunk
         if len(body) > limit:
             raise nonsense(response.url.path, f"the body exceeds {limit} bytes")

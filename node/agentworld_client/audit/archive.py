@@ -13,9 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from agentworld_client.audit.archive_engine import read_engine_note
 from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveEntries, check_exported
 from agentworld_client.audit.checkpoint import prove_genesis
-from agentworld_client.source import Tip
+from agentworld_client.errors import is_read_failure
+from agentworld_client.source import Tip, WorldSource
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_hash, is_hash
@@ -50,6 +52,8 @@ BATCH_BYTES = 16 * 1024 * 1024
 class ArchiveSource:
     """An open archive as a ``WorldSource``. Use it as a context manager.
 
+    ``engine`` names the engine that replayed the blocks at the export, or is empty if unknown. It is not signed.
+
     The constructor and the methods raise ArchiveDamaged for corrupt content. The constructor raises NewerFormat for an
     archive of a newer release, and InvalidField for a file that ``agentworld export`` did not write.
     """
@@ -69,6 +73,7 @@ class ArchiveSource:
         except BaseException:
             self._file.close()
             raise
+        self.engine = read_engine_note(path, block_hash=self.header.block_hash)
 
     def __enter__(self) -> ArchiveSource:
         return self
@@ -159,6 +164,8 @@ class ArchiveSource:
                 self._genesis, bundle, directories=self._directories, fetch=self._snapshot_blob
             )
         except AgentWorldError as error:
+            if is_read_failure(error):
+                raise
             raise ArchiveDamaged(str(error), entry="snapshot", height=height, cause_code=error.code) from error
         if restored.state_root != bundle.block.state_root:
             raise ArchiveDamaged("does not match the block's state root", entry="snapshot", height=height)
@@ -296,3 +303,8 @@ class ArchiveSource:
         if entries.peek() is not None:
             raise ArchiveDamaged("is an unexpected trailing entry", entry=(entries.peek() or ("",))[0], height=height)
         return blobs
+
+
+def archive_engine_of(source: WorldSource) -> str:
+    """Return the engine that has exported an archive. The result is empty for other sources, and if it is unknown."""
+    return source.engine if isinstance(source, ArchiveSource) else ""

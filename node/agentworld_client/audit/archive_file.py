@@ -16,6 +16,7 @@ from typing import BinaryIO, ClassVar, TypeVar
 
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.util.files import atomic_writer
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.hashing import ContentHasher
@@ -56,7 +57,7 @@ def check_exported(file: BinaryIO, path: Path) -> None:
 
     These are usage errors. Unlike ArchiveDamaged, they do not imply that the world's data is invalid.
     """
-    header, remedy = file.read(BLOCK_BYTES), "use the original file written by `agentworld export`"
+    header, remedy = _read(file, BLOCK_BYTES), "use the original file written by `agentworld export`"
     program = next((name for magic, name in _COMPRESSION_MAGIC.items() if header.startswith(magic)), None)
     if program is not None:
         message, remedy = f"is compressed with {program}", "decompress it first"
@@ -69,6 +70,16 @@ def check_exported(file: BinaryIO, path: Path) -> None:
     else:
         return
     raise InvalidField(message, field="archive", value=path, remedy=remedy)
+
+
+def _read(file: BinaryIO, size: int) -> bytes:
+    """Read from an archive. Raises InvalidField for an I/O error, which does not imply that the archive is damaged."""
+    try:
+        return file.read(size)
+    except OSError as error:
+        remedy = remedy_of(error) or "check the disk and its mount"
+        message = f"cannot be read on this machine: {reason_of(error)}"
+        raise InvalidField(message, field="archive", value=file.name, remedy=remedy) from error
 
 
 def _is_foreign_tar(header: bytes) -> bool:
@@ -94,9 +105,9 @@ class ArchiveEntries:
     def peek(self) -> tuple[str, int] | None:
         """Return the name and size of the next entry without advancing, or None at the end of the archive."""
         self._file.seek(self.offset)
-        data = self._file.read(BLOCK_BYTES)
+        data = _read(self._file, BLOCK_BYTES)
         if data == END[:BLOCK_BYTES]:
-            if self._file.read(BLOCK_BYTES) != END[BLOCK_BYTES:] or self._file.read(1):
+            if _read(self._file, BLOCK_BYTES) != END[BLOCK_BYTES:] or _read(self._file, 1):
                 raise ArchiveDamaged("is not followed by a valid end of file", entry="the last entry")
             return None
         if self.offset and len(data) < BLOCK_BYTES:
@@ -130,8 +141,8 @@ class ArchiveEntries:
         if size > limit:
             message = f"is {size} bytes, which exceeds the limit of {limit} bytes"
             raise ArchiveDamaged(message, entry=name, height=height, cause_code=TooLarge.code)
-        data = self._file.read(size)
-        padding_bytes = self._file.read(padding(size))
+        data = _read(self._file, size)
+        padding_bytes = _read(self._file, padding(size))
         if len(data) != size or padding_bytes != bytes(padding(size)):
             raise ArchiveDamaged("is truncated or has invalid padding", entry=name, height=height)
         self.offset += BLOCK_BYTES + size + padding(size)
@@ -183,7 +194,8 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
         with atomic_writer(path) as file:
             yield file
     except OSError as error:
-        raise InvalidField(f"cannot be written: {error.strerror}", field="file", value=path) from error
+        message = f"cannot be written on this machine: {reason_of(error)}"
+        raise InvalidField(message, field="file", value=path, remedy=remedy_of(error)) from error
 
 
 def file_hash(path: Path) -> str:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from agentworld_client.errors import VerificationFailed
+from agentworld_client.errors import VerificationFailed, is_read_failure
+from agentworld_client.fetch_ahead import fetch_ahead
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.chain import ChainState
@@ -14,6 +16,14 @@ from agentworld_core.messages import BlockBundle, Directory, Genesis
 def is_missing(error: AgentWorldError) -> bool:
     """Return whether an error from any kind of source means that the requested item does not exist."""
     return error.code.endswith("not_found")
+
+
+def page_size(source: WorldSource) -> int:
+    """Return how many blocks to request at once.
+
+    Each request to a gateway costs a round trip, and the gateway limits the bytes of a page. Not every source does.
+    """
+    return 256 if isinstance(source, GatewayClient) else 64
 
 
 def prove_genesis(genesis: Genesis) -> None:
@@ -48,6 +58,8 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     except AgentWorldError as error:
         if is_missing(error):
             return chain_from_genesis(genesis)
+        if is_read_failure(error):
+            raise
         message = f"invalid snapshot: {error}"
         raise VerificationFailed(message, height=snapshot_height, cause_code=error.code, place=error.field) from error
 
@@ -58,20 +70,19 @@ async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, 
     if reference is None:
         return {}
     blobs = {reference: await source.blob(reference)}
-    for chunk in load_manifest(reference, blobs.__getitem__).chunks:
-        if chunk.content_hash not in blobs:
-            blobs[chunk.content_hash] = await source.blob(chunk.content_hash)
+    chunks = load_manifest(reference, blobs.__getitem__).chunks
+    hashes = list(dict.fromkeys(chunk.content_hash for chunk in chunks))
+    blobs.update(zip(hashes, [data async for data in fetch_ahead(source.blob, hashes)], strict=True))
     return blobs
 
 
 async def fetch_directories(source: WorldSource, last: int) -> list[Directory]:
     """Fetch the membership directories from epoch 1 to epoch ``last``, stopping at the first missing one."""
     directories: list[Directory] = []
-    for epoch in range(1, last + 1):
-        try:
-            directories.append(await source.directory(epoch))
-        except AgentWorldError as error:
-            if is_missing(error):
-                break
+    try:
+        async for directory in fetch_ahead(source.directory, range(1, last + 1)):
+            directories.append(directory)  # noqa: PERF401 - the directories before a missing one are kept
+    except AgentWorldError as error:
+        if not is_missing(error):
             raise
     return directories

@@ -11,9 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.audit.archive_engine import write_engine_note
 from agentworld_client.audit.archive_file import ArchiveWriter, new_file
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.source import Tip, WorldSource
+from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -39,7 +41,10 @@ __all__ = ["ExportReport", "export"]
 
 @dataclass(frozen=True, kw_only=True)
 class ExportReport:
-    """The result of an export: the archive's path, content hash and size, and the last block that it contains."""
+    """The result of an export: the archive's path, content hash and size, and the last block that it contains.
+
+    ``engine`` has replayed the blocks.
+    """
 
     file: Path
     archive_hash: str
@@ -50,10 +55,13 @@ class ExportReport:
     block_hash: str
     state_root: str
     snapshot_height: int
+    engine: str = ""
+    engine_file: Path | None = None
 
     def as_dict(self) -> dict[str, Any]:
         """Return the report as a JSON object."""
-        return {**dataclasses.asdict(self), "file": str(self.file)}
+        engine_file = None if self.engine_file is None else str(self.engine_file)
+        return {**dataclasses.asdict(self), "file": str(self.file), "engine_file": engine_file}
 
 
 async def export(
@@ -69,6 +77,7 @@ async def export(
 
     The same blocks and certificates always give the same bytes. ``trusted_genesis`` is the expected genesis hash, and
     ``sandbox`` runs the world's modules. ``progress`` is called with the current height and the target height.
+    A second file, with the additional suffix ``.engine``, names this machine's engine.
 
     Raises VerificationFailed for invalid data, NotAvailable if the source has not reached ``height``, and InvalidField
     if ``path`` exists or cannot be written. No file is left behind after an error.
@@ -100,6 +109,8 @@ async def export(
         exporter.write_snapshot(genesis.world_id)
         archive_hash = writer.finish()
     return ExportReport(
+        engine=engine_name(),
+        engine_file=write_engine_note(path, engine_name(), block_hash=header.block_hash),
         file=path,
         archive_hash=archive_hash,
         size_bytes=writer.size,

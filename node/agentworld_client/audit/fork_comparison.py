@@ -11,9 +11,11 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from agentworld_client.audit.checkpoint import page_size
 from agentworld_client.audit.history import state_at
 from agentworld_client.description import described_by, description_of
 from agentworld_client.errors import VerificationFailed
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.json_format import document, receipt_document
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
@@ -214,11 +216,11 @@ def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
 
 async def _executed_actions(source: WorldSource, start: int) -> AsyncIterator[ExecutedAction]:
     """Yield each action from height ``start`` on with its receipt, in execution order, except for seals."""
-    while bundles := await source.blocks(start):
+    while bundles := await source.blocks(start, limit=page_size(source)):
+        lists = fetch_ahead(source.blob, (bundle.block.receipts_root for bundle in bundles if bundle.batch.actions))
         for bundle in bundles:
             if bundle.batch.actions:
-                data = await source.blob(bundle.block.receipts_root)
-                receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
+                receipts = decode(ReceiptList, await anext(lists), limit=RECEIPTS_LIMIT).receipts
                 if [item.action_id for item in receipts] != [item.action_id for item in bundle.batch.actions]:
                     message = "the receipts do not match the block's actions"
                     raise VerificationFailed(message, height=bundle.block.height, place="block.receipts_root")

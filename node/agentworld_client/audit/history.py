@@ -7,17 +7,18 @@ that the quorum signed. The source is not trusted.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 
-from agentworld_client.audit.checkpoint import chain_before
-from agentworld_client.errors import VerificationFailed, is_denied
+from agentworld_client.audit.checkpoint import chain_before, page_size
+from agentworld_client.errors import VerificationFailed, is_read_failure
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import WorldSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable
 from agentworld_core.ledger.chain import ChainState, with_state
 from agentworld_core.ledger.journal import event_root_of, read_events
 from agentworld_core.ledger.validate import check_links
-from agentworld_core.messages import BlockBundle, Genesis, WorldEvent
+from agentworld_core.messages import BlockBundle, Genesis, JournalSegmentRef, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import Tree
 
@@ -43,19 +44,20 @@ async def walk(source: WorldSource, chain: ChainState, up_to: int) -> AsyncItera
     Raises VerificationFailed with the first bad height, and NotAvailable if the source ends earlier.
     """
     while chain.height < up_to:
-        bundles = await source.blocks(chain.height + 1, limit=min(64, up_to - chain.height))
+        bundles = await source.blocks(chain.height + 1, limit=min(page_size(source), up_to - chain.height))
         if not bundles:
             message = f"the latest height is {chain.height}"
             raise NotAvailable(message, field="height", value=up_to, remedy="try again later")
+        journals = _fetch_segments(source, (segment for bundle in bundles for segment in bundle.block.segments))
         for bundle in bundles:
             try:
                 links = check_links(chain, bundle)
-                events = await fetch_events(source, bundle)
+                events = await _read_journal(bundle, journals)
                 after = replay_events(chain.tree, events)
                 _check_root(after, bundle)
             except AgentWorldError as error:
-                if is_denied(error):
-                    raise  # a revoked token is no evidence against the block
+                if is_read_failure(error):
+                    raise
                 height = bundle.block.height
                 raise VerificationFailed(str(error), height=height, cause_code=error.code, place=error.field) from error
             before, chain = chain.tree, with_state(links, after, since=chain.snapshot_tree)
@@ -98,8 +100,17 @@ async def chain_at(
 
 async def fetch_events(source: WorldSource, bundle: BlockBundle) -> tuple[WorldEvent, ...]:
     """Fetch the events of a block. Raise HashMismatch if they do not match the block's event root."""
+    return await _read_journal(bundle, _fetch_segments(source, bundle.block.segments))
+
+
+def _fetch_segments(source: WorldSource, segments: Iterable[JournalSegmentRef]) -> AsyncIterator[bytes]:
+    return fetch_ahead(lambda item: source.blob(item.content_hash), segments, size_of=lambda item: item.size_bytes)
+
+
+async def _read_journal(bundle: BlockBundle, contents: AsyncIterator[bytes]) -> tuple[WorldEvent, ...]:
+    """Take a block's segments from ``contents``, and return its verified events."""
     segments = bundle.block.segments
-    blobs = {segment.content_hash: await source.blob(segment.content_hash) for segment in segments}
+    blobs = {segment.content_hash: await anext(contents) for segment in segments}
     events = read_events(segments, blobs.__getitem__)
     if event_root_of(events) != bundle.block.event_root:
         message = "does not match the events in the journal"

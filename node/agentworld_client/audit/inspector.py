@@ -11,10 +11,11 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 
+from agentworld_client.audit.archive import archive_engine_of
 from agentworld_client.audit.checkpoint import fetch_directories, is_missing, prove_genesis
 from agentworld_client.audit.history import chain_at, state_at, walk
 from agentworld_client.description import description_of
-from agentworld_client.errors import GatewayError, VerificationFailed
+from agentworld_client.errors import GatewayError, VerificationFailed, is_read_failure
 from agentworld_client.events import module_state
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
@@ -56,10 +57,14 @@ class Inspector:
         return cls(source, await check_trusted(source, trusted_genesis))
 
     async def block(self, name: str) -> dict[str, Any]:
-        """Return a verified block with its actions and certificate. ``name`` is a height or a block hash."""
+        """Return a verified block with its actions and certificate. ``name`` is a height or a block hash.
+
+        For an archive that names the engine of its export, ``archive_engine`` has that name, which is not verified.
+        """
         bundle = await self._fetch_verified_block(name)
-        block = bundle.block
+        block, engine = bundle.block, archive_engine_of(self._source)
         return {
+            **({"archive_engine": engine} if engine else {}),
             "block_hash": block_hash_of(block),
             **document(block),
             "actions": [
@@ -323,6 +328,6 @@ def _verifying(height: int) -> Iterator[None]:
     except VerificationFailed:
         raise
     except AgentWorldError as error:
-        if is_missing(error) or error.retryable or isinstance(error, GatewayError):
+        if is_missing(error) or error.retryable or isinstance(error, GatewayError) or is_read_failure(error):
             raise
         raise VerificationFailed(str(error), height=height, cause_code=error.code, place=error.field) from error

@@ -13,15 +13,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.audit.checkpoint import chain_before, prove_genesis
+from agentworld_client.audit.archive import archive_engine_of
+from agentworld_client.audit.checkpoint import chain_before, page_size, prove_genesis
 from agentworld_client.audit.key_changes import KeyChange, key_changes_of
 from agentworld_client.errors import VerificationFailed
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import Tip, WorldSource
+from agentworld_client.util.engine import engine_name
 from agentworld_client.util.files import atomic_writer
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
-from agentworld_core.ledger.block import Execution, HeaderInput, execute
+from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.chain import ChainLinks, ChainState
 from agentworld_core.ledger.difference import (
     Difference,
@@ -31,6 +35,7 @@ from agentworld_core.ledger.difference import (
     differing_segment,
     earlier_difference,
 )
+from agentworld_core.ledger.engine_stack import DiagnosticReplay
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
 from agentworld_core.ledger.journal import read_events
@@ -70,6 +75,9 @@ class VerificationReport:
     were checked. ``signers`` are the validators that certified the last block, as members of ``epoch``. ``renewals``
     are the heights at which governance replaced the validators on its own authority (a rekey). ``key_changes``
     are the changes of agents' keys in these blocks, or None unless this verifier has replayed all of them.
+
+    ``engine`` has run the replay. ``archive_engine`` has exported the source, if that is an archive that names its
+    engine; the name is not signed.
     """
 
     world_id: str
@@ -87,6 +95,8 @@ class VerificationReport:
     replayed: bool = False
     renewals: tuple[int, ...] = ()
     key_changes: tuple[KeyChange, ...] | None = None
+    engine: str = ""
+    archive_engine: str = ""
 
     def as_dict(self) -> dict[str, Any]:
         """Return the report as a JSON object."""
@@ -178,6 +188,7 @@ class Verifier:
         self._stored = 0
         self._signers: tuple[str, ...] = ()
         self._key_changes: list[KeyChange] | None = [] if replay else None
+        self._archive_engine = ""
 
     def observe(self, observer: Observer) -> None:
         """Set the callback that receives each block that is replayed from now on."""
@@ -209,6 +220,7 @@ class Verifier:
         Raises VerificationFailed with the first bad height and the failed check, and NotAvailable if the source has not
         reached ``up_to``.
         """
+        self._archive_engine = archive_engine_of(source)
         tip = await source.tip()
         announced = tip.height if tip is not None else 0
         target_height = up_to if up_to is not None else announced
@@ -286,6 +298,8 @@ class Verifier:
                 item.effective_height for item in self.chain.directories if item.directory.activation_delay == 0
             ),
             key_changes=None if self._key_changes is None else tuple(self._key_changes),
+            engine=engine_name() if self.replay else "",
+            archive_engine=self._archive_engine,
         )
 
     async def _verify_next_page(
@@ -293,7 +307,8 @@ class Verifier:
     ) -> int:
         """Fetch, verify and cache the next page of blocks up to the target height, and return their number."""
         count = 0
-        for bundle in await source.blocks(self.chain.height + 1):
+        limit = min(page_size(source), target_height - self.chain.height)
+        for bundle in await source.blocks(self.chain.height + 1, limit=limit):
             if self.chain.height >= target_height:
                 break
             await self._verify_block(bundle, source)
@@ -342,12 +357,23 @@ async def find_difference(chain: ChainState, bundle: BlockBundle, source: WorldS
     and only the block's header is wrong.
     """
     block = bundle.block
-    execution = execute(chain, bundle.batch, HeaderInput.of(block), action_root=block.action_root)
+    replay = DiagnosticReplay(chain, bundle)
+    execution = replay.execution
 
     async def executed(content_hash: str) -> bytes:
         return execution.blobs[content_hash]
 
-    return await compare_results(bundle.batch, (block, source.blob), (execution.block, executed))
+    difference = await compare_results(bundle.batch, (block, source.blob), (execution.block, executed))
+    if difference is None or not replay.depends_on_engine:
+        return difference
+    try:
+        stated = await _fetch_segment_events(block.segments, source.blob)
+    except AgentWorldError:
+        return difference  # the source withholds a later segment
+    if (stack := replay.compare(stated, engine=engine_name())) is None:
+        return difference
+    stack = dataclasses.replace(stack, archive_engine=archive_engine_of(source))
+    return dataclasses.replace(difference, engine_stack=stack)
 
 
 Results = tuple[WorldBlock, Callable[[str], Awaitable[bytes]]]
@@ -382,7 +408,8 @@ async def _fetch_segment_events(
     segments: Sequence[JournalSegmentRef], fetch: Callable[[str], Awaitable[bytes]]
 ) -> tuple[WorldEvent, ...]:
     """Fetch journal segments and return their events."""
-    blobs = {segment.content_hash: await fetch(segment.content_hash) for segment in segments}
+    contents = fetch_ahead(lambda item: fetch(item.content_hash), segments, size_of=lambda item: item.size_bytes)
+    blobs = {segment.content_hash: await anext(contents) for segment in segments}
     return read_events(segments, blobs.__getitem__)
 
 
@@ -392,4 +419,5 @@ def _store_errors(folder: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise InvalidField(f"cannot be used: {error.strerror}", field="store", value=folder) from error
+        message = f"cannot be used on this machine: {reason_of(error)}"
+        raise InvalidField(message, field="store", value=folder, remedy=remedy_of(error)) from error

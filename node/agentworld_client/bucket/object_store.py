@@ -1,18 +1,23 @@
 """Access a world's objects in an S3-compatible bucket, and translate the store's errors into advice.
 
 Never show an error of the store verbatim, because some contain the access key ID.
+
+A download fails only if the store sends nothing for a minute. The library does not report the progress of an upload.
+While one runs, we therefore check that the store still answers, and allow it the time that a very slow link needs.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import datetime
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
+from agentworld_client.bucket.progress import note_progress
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NotAvailable, TooLarge
@@ -21,6 +26,8 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Credential, S3CredentialProvider, S3Store
+
+T = TypeVar("T")
 
 _UNREACHABLE = "is unreachable"
 
@@ -68,7 +75,13 @@ The error text itself is never shown, because servers echo parts of the access k
 """
 
 
-READ_CHUNK_BYTES = 1024 * 1024
+READ_CHUNK_BYTES = 16 * 1024
+"""The least amount of a download that counts as progress."""
+SILENCE_SECONDS = 60.0
+PROBE_SECONDS = 20.0
+"""The interval at which a running upload checks that the store answers."""
+MIN_UPLOAD_RATE = 8_000
+"""The bytes per second that the concurrent uploads must reach together. This ends one whose connection alone hangs."""
 MAX_LISTED_OBJECTS = 1_000_000
 """The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
 FOREIGN_OBJECTS_REMEDY = "remove from the bucket any objects that were not uploaded by a node"
@@ -93,6 +106,7 @@ class ObjectStore:
 
     def __init__(self, store: S3Store):
         self._store = store
+        self._uploading_bytes = 0
 
     async def get(self, name: str, *, limit: int = MAX_BLOB_BYTES) -> bytes | None:
         """Return the content of an object, or None if it does not exist.
@@ -100,14 +114,15 @@ class ObjectStore:
         Raises TooLarge for an object of more than ``limit`` bytes, without downloading all of it.
         """
         try:
-            response = await self._store.get_async(name)
+            response = await _receive(self._store.get_async(name))
         except FileNotFoundError:
             return None
         size, parts, bytes_left = response.meta["size"], list[bytes](), limit
         if size > limit:
             raise _too_large(name, limit)
         if size:
-            async for part in response.stream(min_chunk_size=READ_CHUNK_BYTES):
+            stream = aiter(response.stream(min_chunk_size=READ_CHUNK_BYTES))
+            while (part := await _receive(anext(stream, None))) is not None:
                 # A server may send more bytes than the size that it announced.
                 bytes_left -= len(part)
                 if bytes_left < 0:
@@ -119,14 +134,34 @@ class ObjectStore:
 
     async def put(self, name: str, data: bytes) -> None:
         """Upload an object in a single request."""
-        await self._store.put_async(name, data, use_multipart=False)
+        upload = asyncio.ensure_future(self._store.put_async(name, data, use_multipart=False))
+        self._uploading_bytes += len(data)
+        waited_seconds = needed_seconds = 0.0
+        try:
+            while not (await asyncio.wait([upload], timeout=PROBE_SECONDS))[0]:
+                waited_seconds += PROBE_SECONDS
+                needed_seconds = max(needed_seconds, self._uploading_bytes / MIN_UPLOAD_RATE)  # they share the link
+                if waited_seconds > SILENCE_SECONDS + needed_seconds:
+                    raise _silence_error()
+                await self._size(name)
+            upload.result()
+            note_progress()
+        finally:
+            self._uploading_bytes -= len(data)
+            if not upload.cancel() and not upload.cancelled():
+                upload.exception()  # if the probe has failed too, asyncio would log this error with the access key ID
 
     async def put_once(self, name: str, data: bytes) -> None:
         """Upload an immutable object, unless an object with this name and size already exists."""
-        with contextlib.suppress(FileNotFoundError):
-            if (await self._store.head_async(name))["size"] == len(data):
-                return
-        await self.put(name, data)
+        if await self._size(name) != len(data):
+            await self.put(name, data)
+
+    async def _size(self, name: str) -> int | None:
+        """Return the size of an object, or None if it does not exist."""
+        try:
+            return (await _receive(self._store.head_async(name)))["size"]
+        except FileNotFoundError:
+            return None
 
     async def sizes(self, folder: str) -> dict[str, int]:
         """List the objects under the prefix ``folder``, and return their sizes by name, in name order.
@@ -134,7 +169,8 @@ class ObjectStore:
         Raises TooLarge if there are more than a million.
         """
         sizes = dict[str, int]()
-        async for page in self._store.list(folder):
+        pages = aiter(self._store.list(folder))
+        while (page := await _receive(anext(pages, None))) is not None:
             sizes |= {item["path"]: item["size"] for item in page}
             if len(sizes) > MAX_LISTED_OBJECTS:
                 raise TooLarge(
@@ -144,7 +180,23 @@ class ObjectStore:
 
     async def folders(self) -> list[str]:
         """Return the sorted top-level prefixes ("folders") below the world's prefix."""
-        return sorted((await self._store.list_with_delimiter_async())["common_prefixes"])
+        return sorted((await _receive(self._store.list_with_delimiter_async()))["common_prefixes"])
+
+
+async def _receive(answer: Awaitable[T]) -> T:
+    """Await a small answer of the store, or the next part of a large one, and report it as progress."""
+    try:
+        async with asyncio.timeout(SILENCE_SECONDS):
+            return await answer
+    except TimeoutError:
+        raise _silence_error() from None
+    finally:
+        note_progress()  # "not found" is an answer too, and any other error ends the operation
+
+
+def _silence_error() -> OSError:
+    """Return an error that ``explained_errors`` translates like the library's own timeouts."""
+    return OSError("HTTP error: the store has stopped responding")
 
 
 def _too_large(name: str, limit: int) -> TooLarge:
@@ -190,7 +242,8 @@ def open_store(
             credential = _identity_provider(spec, "" if is_foreign_bundle else ca_bundle)
         else:
             credential = _secret_provider(spec, secrets)
-        options: ClientConfig = {"allow_http": True, "connect_timeout": "3s", "timeout": "2min"}
+        # The library's timeout covers a whole transfer, and cannot be disabled. Its read timeout covers a whole upload.
+        options: ClientConfig = {"allow_http": True, "connect_timeout": "3s", "timeout": "1day"}
         if ca_bundle:
             options["root_certificate"] = ca_bundle
         store = S3Store(

@@ -41,6 +41,9 @@ from agentworld_core.messages import (
 
 MAX_PARALLEL_DOWNLOADS = 8
 """The number of blocks or documents that are downloaded concurrently."""
+MAX_PARALLEL_SMALL_BLOCKS = 32
+"""The number of blocks that are downloaded concurrently after small ones, whose time is spent on round trips."""
+SMALL_BLOCK_BYTES = 32 * 1024
 # One call of `blocks` downloads no further blocks once it has this many bytes.
 MAX_RESULT_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
@@ -132,12 +135,13 @@ class BucketSource:
         if self._up_to is not None:
             limit = max(0, min(limit, self._up_to - start + 1))
         rows = (await self._rows(start))[(start - 1) % PAGE_ROWS :][:limit]
-        bundles, size = list[BlockBundle](), 0
+        bundles, size, count = list[BlockBundle](), 0, MAX_PARALLEL_DOWNLOADS
         while rows and size < MAX_RESULT_BYTES:
-            results = await asyncio.gather(*map(self._bundle, rows[:MAX_PARALLEL_DOWNLOADS]))
+            results = await asyncio.gather(*map(self._bundle, rows[:count]))
             bundles += [bundle for bundle, _ in results]
             size += sum(length for _, length in results)
-            rows = rows[MAX_PARALLEL_DOWNLOADS:]
+            rows = rows[count:]
+            count = MAX_PARALLEL_SMALL_BLOCKS if size <= SMALL_BLOCK_BYTES * len(bundles) else MAX_PARALLEL_DOWNLOADS
         return tuple(bundles)
 
     async def block(self, block: str | int) -> BlockBundle:

@@ -20,7 +20,6 @@ A line is written at each of these moments:
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import json
 import os
 import threading
@@ -38,6 +37,7 @@ from agentworld_client.json_format import document
 from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
+from agentworld_client.util.file_locks import lock_file
 from agentworld_client.util.files import sync_file
 from agentworld_client.util.os_errors import reason_of
 from agentworld_client.util.own_files import list_own
@@ -101,7 +101,7 @@ class Transcript:
         Raises InvalidField if another program has locked the file, or if it belongs to another agent.
         """
         try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(self._file.fileno(), wait=False)
         except BlockingIOError:
             raise InvalidField(
                 "is locked by another process", field=str(self.path), remedy="stop that process first"

@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import ModuleType
 from typing import BinaryIO
 
 
@@ -56,12 +57,20 @@ def atomic_writer(path: Path, *, mode: int = 0o666, replace: bool = True, durabl
         temporary.unlink(missing_ok=True)
 
 
+def import_fcntl() -> ModuleType | None:
+    """Return the module ``fcntl``, or None on Windows, which lacks it."""
+    try:
+        import fcntl
+    except ImportError:
+        return None
+    return fcntl
+
+
 def sync_file(descriptor: int) -> None:
     """Flush an open file or directory to stable storage. Raise OSError."""
-    import fcntl  # here, so that clients can import this module on Windows
-
+    fcntl = import_fcntl()
     # On macOS, fsync leaves the data in the cache of the disk, where a power cut loses it.
-    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+    if fcntl is not None and (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
         try:
             fcntl.fcntl(descriptor, full_sync)
         except OSError as error:
@@ -74,6 +83,8 @@ def sync_file(descriptor: int) -> None:
 
 def sync_directory(folder: Path) -> None:
     """Flush a directory's entries to stable storage, which syncing its files does not do. Raise OSError."""
+    if not hasattr(os, "O_DIRECTORY"):
+        return  # Windows can neither open nor flush a directory
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(descriptor)

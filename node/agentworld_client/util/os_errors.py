@@ -6,7 +6,6 @@ import asyncio
 import errno
 import logging
 import os
-import resource
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +67,15 @@ def system_refused(error: OSError, doing: str = "", *, path: Path | None = None)
     )
 
 
+def exhaustion_error(error: MemoryError | RecursionError) -> SystemRefused:
+    """Convert a lack of memory or of Python's stack into an error that names this machine as the cause."""
+    if isinstance(error, MemoryError):
+        remedy = "free up memory, or raise the memory limit of this process"
+        return SystemRefused("this machine has run out of memory", remedy=remedy, reason="out_of_memory")
+    remedy = "set AGENTWORLD_DEBUG=1 to see the traceback"
+    return SystemRefused("Python has reached its recursion limit on this machine", remedy=remedy, reason="out_of_stack")
+
+
 def as_agentworld_error(error: Exception, doing: str = "", *, path: Path) -> AgentWorldError:
     """Convert any exception into an AgentWorldError. One that already is of that type is returned unchanged.
 
@@ -86,6 +94,8 @@ def raise_open_file_limit() -> None:
 
     The usual soft limit of 1,024 exists only for programs that use ``select``.
     """
+    import resource  # Windows lacks it, and only nodes call this function
+
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     # macOS reports an unlimited hard limit, but may reject a value above its OPEN_MAX.
     limit = max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard

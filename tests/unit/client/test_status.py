@@ -36,10 +36,13 @@ DOCUMENT: dict[str, Any] = {
     "genesis_hash": "a" * 64,
     "rules": 3,
     "data_format": 2,
+    "engine": "wasmtime 51.0.0 on aarch64",
+    "engine_problem": "cannot map executable memory",
     "uptime_ms": 5000,
     "head": {"height": 7, "block_hash": "b" * 64, "state_root": "c" * 64, "time_ms": 9, "term": 2, "signers": 3},
     "first_height": 2,
     "directory": {"epoch": 4, "hash": "d" * 64, "effective_height": 5},
+    "upgrade_due": False,
     "pending_directory": {"epoch": 5, "hash": "e" * 64, "effective_height": 9},
     "revocations": {
         "set_hash": "f" * 64,
@@ -63,7 +66,7 @@ DOCUMENT: dict[str, Any] = {
     "consensus": {"state": "Prevotes", "message": "waits", "stalled": True},
     "proposer": {"beat_problem": "the beat is postponed", "action_problem": "an action was set aside"},
     "mempool": {"actions": 6},
-    "peers": {"connected": ["12D4", "12D5"], "expected": 3},
+    "peers": {"connected": ["12D4", "12D5"], "expected": 3, "link_problem": "the link to aurora-1 is slow"},
     "members": [
         {
             "node_id": "aurora-1",
@@ -95,6 +98,7 @@ DOCUMENT: dict[str, Any] = {
         "bucket_complete_ms": 9,
         "bucket_height": 6,
         "bucket_late": "one block is on its way",
+        "bucket_other_worlds": ["ef" * 32],
     },
     "state": {"bytes": 4096, "limit_bytes": 65536},
     "evidence": [
@@ -140,6 +144,8 @@ STATUS = NodeStatus(
     genesis_hash="a" * 64,
     rules=3,
     data_format=2,
+    engine="wasmtime 51.0.0 on aarch64",
+    engine_problem="cannot map executable memory",
     uptime_ms=5000,
     head=Head(height=7, block_hash="b" * 64, state_root="c" * 64, time_ms=9, term=2, signers=3),
     first_height=2,
@@ -171,6 +177,7 @@ STATUS = NodeStatus(
     mempool_actions=6,
     connected_peers=("12D4", "12D5"),
     expected_peers=3,
+    link_problem="the link to aurora-1 is slow",
     members=(MemberSeen(node_id="aurora-1", height=7, connected=True, in_step=True, clock_offset_ms=-12),),
     open_proposals=(OpenProposal(number=3, state="shadowed", key_ids=("ab" * 16,)),),
     modules=(
@@ -192,6 +199,7 @@ STATUS = NodeStatus(
     bucket_complete_ms=9,
     bucket_height=6,
     bucket_late="one block is on its way",
+    bucket_other_worlds=("ef" * 32,),
     state_bytes=4096,
     state_limit_bytes=65536,
     evidence=(

@@ -1,0 +1,59 @@
+"""Fetch many small items with one round trip for each batch, instead of one for each item."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TypeVar
+
+MAX_BATCH_ITEMS = 16
+MAX_BATCH_BYTES = 4 * 1024 * 1024
+"""This is well below a client's share of a gateway's memory, above which the gateway closes slow connections."""
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+_is_sequential = ContextVar("is_sequential", default=False)
+
+
+@contextmanager
+def fetching_sequentially() -> Iterator[None]:
+    """Make ``fetch_ahead`` start no tasks, for a caller that drives a coroutine without an event loop."""
+    token = _is_sequential.set(True)
+    try:
+        yield
+    finally:
+        _is_sequential.reset(token)
+
+
+async def fetch_ahead(
+    fetch: Callable[[_K], Awaitable[_V]], keys: Iterable[_K], *, size_of: Callable[[_K], int] = lambda _key: 0
+) -> AsyncGenerator[_V, None]:
+    """Yield the result of ``fetch`` for each key, in order. An error is raised when its key has its turn.
+
+    No request is in progress between two items, so the caller may compute for a long time, or stop early.
+    """
+    if _is_sequential.get():
+        for key in keys:
+            yield await fetch(key)
+        return
+    for batch in _split(keys, size_of):
+        for result in await asyncio.gather(*map(fetch, batch), return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            yield result
+
+
+def _split(keys: Iterable[_K], size_of: Callable[[_K], int]) -> Iterator[list[_K]]:
+    batch: list[_K] = []
+    size = 0
+    for key in keys:
+        if batch and (len(batch) >= MAX_BATCH_ITEMS or size + size_of(key) > MAX_BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(key)
+        size += size_of(key)
+    if batch:
+        yield batch
