@@ -1,7 +1,7 @@
 """An in-process network that replaces sockets in tests and in the simulator.
 
 Each node has a ``MemoryNetwork``, and a ``MemoryHub`` connects them. A message arrives in the next iteration of the
-event loop, and request timeouts use the loop's clock.
+event loop, and request timeouts use the loop's clock. Like those of the real network, they limit silence.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ import functools
 import itertools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
 
 from agentworld_core.errors import AgentWorldError, Busy, TimedOut, TooLarge
 from agentworld_core.peer_admission import PeerAdmission
@@ -19,6 +21,7 @@ from agentworld_node.network.handlers import Counters, Inbox, Reply, Server
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
+    Link,
     Peer,
     PeerRefused,
     PeerUnavailable,
@@ -28,12 +31,23 @@ from agentworld_node.network.interface import (
 )
 
 
+@dataclass(eq=False)
+class Pipe:
+    """One direction of a connection."""
+
+    connection: int
+    sent_bytes: int = 0
+    delivered_bytes: int = 0
+
+
 class MemoryHub:
     """Connects the networks that it has created, and can partition them."""
 
     def __init__(self) -> None:
         self._networks: dict[str, MemoryNetwork] = {}
         self._groups: tuple[frozenset[str], ...] = ()
+        self._pipes: dict[tuple[MemoryNetwork, MemoryNetwork], Pipe] = {}
+        self._connection_numbers = itertools.count(1)
 
     def network(self, peer_id: str, *, limits: Limits | None = None) -> MemoryNetwork:
         """Create a network on this hub. A peer id can be reused once its previous network has stopped."""
@@ -94,9 +108,50 @@ class MemoryHub:
             return False
         return one.lists(other.peer_id) or other.lists(one.peer_id)
 
-    def carry(self, source: MemoryNetwork, target: MemoryNetwork, deliver: Callable[[], None]) -> None:
-        """Call ``deliver`` in the next iteration of the event loop, unless the link is gone by then."""
-        asyncio.get_running_loop().call_soon(lambda: deliver() if self.linked(source, target) else None)
+    def pipe(self, source: MemoryNetwork, target: MemoryNetwork) -> Pipe:
+        """Return the direction from ``source`` to ``target`` of their current connection."""
+        if (source, target) not in self._pipes:
+            self._pipes[source, target] = Pipe(next(self._connection_numbers))
+        return self._pipes[source, target]
+
+    def close_broken_pipes(self) -> None:
+        """Forget the connections that no longer exist, so that their successors get new numbers."""
+        self._pipes = {ends: pipe for ends, pipe in self._pipes.items() if self.linked(*ends)}
+
+    def link(self, network: MemoryNetwork, peer: MemoryNetwork) -> Link:
+        """Return the state of a connection as ``network`` sees it."""
+        outgoing, incoming = self.pipe(network, peer), self.pipe(peer, network)
+        return Link(
+            connection=outgoing.connection,
+            round_trip_ms=0,
+            sent_bytes=outgoing.sent_bytes,
+            undelivered_bytes=outgoing.sent_bytes - outgoing.delivered_bytes,
+            received_bytes=incoming.delivered_bytes,
+        )
+
+    def carry(
+        self,
+        source: MemoryNetwork,
+        target: MemoryNetwork,
+        deliver: Callable[[], None],
+        *,
+        payload: bytes,
+        topic: str = "",
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Call ``deliver`` in the next iteration of the event loop, unless the link is gone by then.
+
+        ``topic`` is empty for a request or a response. A hub with slow links calls ``on_progress`` for each part.
+        """
+        pipe = self.pipe(source, target)
+        pipe.sent_bytes += len(payload)
+
+        def arrive() -> None:
+            pipe.delivered_bytes += len(payload)
+            if self.linked(source, target):
+                deliver()
+
+        asyncio.get_running_loop().call_soon(arrive)
 
 
 class MemoryDiscovery:
@@ -152,9 +207,12 @@ class MemoryNetwork:
         self._inbox = Inbox(limits=limits, counters=self._counters)
         self._server = Server(limits=limits, counters=self._counters)
         self._peers: frozenset[str] = frozenset()
+        self.known: frozenset[str] = frozenset()
         self.banned: frozenset[str] = frozenset()
         self._calls: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._sequence = itertools.count()
+        self.link_overrides: dict[str, dict[str, Any]] = {}
+        """The fields of ``Link`` that a test wants ``links`` to report instead of the true ones, by peer id."""
 
     async def start(self) -> None:
         self._hub.join(self)
@@ -178,7 +236,8 @@ class MemoryNetwork:
         if peer is None or topic not in peer.topics() or len(payload) > self._limits.publish_bytes:
             return False
         self._counters.add("published")
-        self._hub.carry(self, peer, functools.partial(peer.receive, topic, self.peer_id, payload))
+        deliver = functools.partial(peer.receive, topic, self.peer_id, payload)
+        self._hub.carry(self, peer, deliver, payload=payload, topic=topic)
         return True
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
@@ -200,13 +259,29 @@ class MemoryNetwork:
         number = next(self._sequence)
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[number] = (peer_id, future)
-        timeout_error = TimedOut(f"{peer_id} gave no answer in {timeout:g} s")
-        deadline = asyncio.get_running_loop().call_later(timeout, _fail, future, timeout_error)
+        loop = asyncio.get_running_loop()
+        silence_seconds = timeout + (self._hub.link(self, target).round_trip_ms or 0) / 1000
+        has_progressed = False
+
+        def note_progress() -> None:
+            nonlocal has_progressed
+            has_progressed = True
+
+        def check() -> None:
+            nonlocal deadline, has_progressed
+            if has_progressed:
+                deadline, has_progressed = loop.call_later(silence_seconds, check), False
+            else:
+                _fail(future, TimedOut(f"{peer_id} gave no answer in {timeout:g} s"))
+
+        deadline = loop.call_later(silence_seconds, check)
 
         def answer(reply: Reply) -> None:
-            self._hub.carry(target, self, lambda: _settle(future, reply))
+            settle = functools.partial(_settle, future, reply)
+            self._hub.carry(target, self, settle, payload=reply.body, on_progress=note_progress)
 
-        self._hub.carry(self, target, lambda: target.take(self.peer_id, protocol, payload, reply=answer))
+        deliver = functools.partial(target.take, self.peer_id, protocol, payload, reply=answer)
+        self._hub.carry(self, target, deliver, payload=payload, on_progress=note_progress)
         try:
             return await future
         except AgentWorldError as error:
@@ -224,7 +299,7 @@ class MemoryNetwork:
         self.drop_unreachable()
 
     def admit(self, known: Collection[str], *, banned: Collection[str]) -> None:
-        self.banned = frozenset(banned)
+        self.known, self.banned = frozenset(known) - {self.peer_id}, frozenset(banned)
         self.drop_unreachable()
 
     def restrict(self, admission: PeerAdmission) -> None:
@@ -237,6 +312,10 @@ class MemoryNetwork:
 
     def connected(self) -> tuple[str, ...]:
         return tuple(sorted(peer.peer_id for peer in self._hub.peers_of(self)))
+
+    def links(self) -> Mapping[str, Link]:
+        links = {peer.peer_id: self._hub.link(self, peer) for peer in self._hub.peers_of(self)}
+        return {peer_id: replace(link, **self.link_overrides.get(peer_id, {})) for peer_id, link in links.items()}
 
     def counters(self) -> Mapping[str, int]:
         return self._counters.snapshot()
@@ -271,7 +350,8 @@ class MemoryNetwork:
             if peer.peer_id not in reached and topic in peer.topics():
                 reached.add(peer.peer_id)
                 relay = functools.partial(peer.spread, topic, author, payload, reached)
-                self._hub.carry(self, peer, functools.partial(peer.receive, topic, author, payload, relay))
+                deliver = functools.partial(peer.receive, topic, author, payload, relay)
+                self._hub.carry(self, peer, deliver, payload=payload, topic=topic)
 
     def receive(self, topic: str, author: str, payload: bytes, relay: Callable[[], None] = lambda: None) -> None:
         """Handle an incoming gossip message."""
@@ -283,6 +363,7 @@ class MemoryNetwork:
 
     def drop_unreachable(self) -> None:
         """Fail the pending requests to peers that have disconnected."""
+        self._hub.close_broken_pipes()
         for peer_id, future in list(self._calls.values()):
             if self._hub.find(self, peer_id) is None:
                 _fail(future, PeerUnavailable(f"the connection to {peer_id} broke"))

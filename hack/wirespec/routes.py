@@ -10,7 +10,9 @@ import dataclasses
 from agentworld_client.gateway import MAX_ANSWER_BYTES
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT
+from agentworld_core.consensus import outlines
 from agentworld_core.consensus.compact_proposals import MAX_OFFER_BYTES
+from agentworld_core.ledger import dispute_notices
 from agentworld_core.ledger.journal import SEGMENT_LIMIT
 from agentworld_core.ledger.preview import PREVIEW_BYTES
 from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT
@@ -60,7 +62,10 @@ ROUTES: dict[str, tuple[Route, ...]] = {
     ),
     "block_preview": (Route(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
     "proposal_offer": (Route(GOSSIP, "`aw.<world>.consensus.offer`", MAX_OFFER_BYTES),),
+    "batch_outline": (Route(GOSSIP, "`aw.<world>.consensus.outline`", outlines.MAX_GOSSIP_BYTES),),
     "omissions": (Route(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
+    "execution_report": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
+    "dispute_notice": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
     "vote": (Route(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
         Route(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
@@ -120,6 +125,7 @@ REQUESTS = {
     "get_snapshot": ("get_blocks", "snapshot_offer"),
     "get_content": ("get_contents", "contents"),
     "get_receipt": ("get_contents", "receipt"),
+    "get_batch": ("get_batch", "batch_outline"),
     "get_part": ("get_part", "part"),
     "compare_revocations": ("compare_set", "set_difference"),
     "compare_evidence": ("compare_set", "set_difference"),

@@ -25,6 +25,8 @@ from agentworld_core.hashing import EMPTY_HASH, content_id, digest
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
 from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ledger.dispute_notices import Dispute, DisputeNotice, DisputeSide
+from agentworld_core.ledger.execution_report import FAILED, ExecutionReport
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.journal import Journal
@@ -297,6 +299,14 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 def _notice_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
     yield "a beat that raised an error", Omission(None, None, False)
+    digest, engine = bytes(range(16)), "wasmtime 51.0.0 on x86_64"
+    report = ExecutionReport(world.body.proposal.block_hash, engine, FAILED, digest, b"", digest, FAILED)
+    yield "a block whose only action failed", report
+    sides = (DisputeSide(("a", "b"), (engine,), False), DisputeSide(("c", "d"), (engine,), True))
+    yield (
+        "an action that failed on two validators",
+        DisputeNotice((Dispute((world.actions[0].action_id,), None, sides),)),
+    )
     yield "the votes of validator a", GetVotes(world.polka[0].world_id, "a")
     yield "a node that holds one prevote of a", VoteReport(world.polka[0].height, True, world.polka[:1], ())
 

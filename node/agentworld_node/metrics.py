@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import bisect
+import itertools
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
@@ -22,10 +24,29 @@ METRICS: dict[str, tuple[str, str]] = {
     ),
     "agentworld_mempool_actions": ("gauge", "Number of pending actions in the mempool"),
     "agentworld_peers_connected": ("gauge", "Number of connected peers"),
+    "agentworld_peer_round_trip_seconds": (
+        "gauge",
+        "Round-trip time of the latest ping, including queues, by member. Absent if it is unknown",
+    ),
+    "agentworld_peer_undelivered_bytes": ("gauge", "Bytes that are queued for a peer or on their way, by member"),
     "agentworld_writer": ("gauge", "1 if this node holds the leader lease, otherwise 0"),
     "agentworld_lease_term": ("gauge", "Highest term of the leader lease that this node has seen"),
     "agentworld_actions_committed_total": ("counter", "Total number of actions in committed blocks"),
     "agentworld_blocks_committed_total": ("counter", "Total number of committed blocks"),
+    "agentworld_commit_seconds": (
+        "histogram",
+        (
+            "Time from the arrival of a block's first action in this node's mempool to the commit of the block. Blocks "
+            "without such an action are not counted"
+        ),
+    ),
+    "agentworld_failed_rounds_total": (
+        "counter",
+        (
+            "Total number of rounds that ended without a block, by the state of their proposer (present or absent). "
+            "They are counted when the block is committed, without the rounds of an earlier leader"
+        ),
+    ),
     "agentworld_actions_refused_total": (
         "counter",
         "Total number of submitted actions that were rejected, by error code",
@@ -48,15 +69,15 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_actions_set_aside_total": (
         "counter",
         (
-            "Total number of actions that this node dropped as the proposer because it could not execute them, by "
-            "module and cause (timeout or error)"
+            "Total number of actions that were set aside, by module and cause (timeout, error or disagreement). Only "
+            "one validator counts each action"
         ),
     ),
     "agentworld_beats_postponed_total": (
         "counter",
         (
-            "Total number of beats (periodic timer events) that this node postponed as the proposer, by module and "
-            "cause (timeout or error)"
+            "Total number of beats (periodic timer events) that were postponed, by module and cause (timeout, error or "
+            "disagreement). Only one validator counts each postponement"
         ),
     ),
     "agentworld_beat_postponed": (
@@ -140,7 +161,7 @@ METRICS: dict[str, tuple[str, str]] = {
         (
             "Peer-to-peer network counters, by name. published_directly counts the published messages that did not "
             "need gossip. connections_refused counts the peers that a closed peer network refused, and dials_refused "
-            "the times that this node was refused"
+            "the times that this node was refused. sent_bytes and received_bytes count the traffic with all peers"
         ),
     ),
     "agentworld_network_height": ("gauge", "Highest committed block height that this node has learned of"),
@@ -178,7 +199,29 @@ METRICS: dict[str, tuple[str, str]] = {
     ),
 }
 
+BUCKET_SECONDS = (0.05, 0.1, 0.25, 0.5, 0.75, 1.0, 1.5, 2.5, 5.0, 10.0, 30.0, 60.0, float("inf"))
+"""The upper bounds of the buckets of every histogram."""
+
 Labels = tuple[tuple[str, str], ...]
+
+
+class _Histogram:
+    def __init__(self) -> None:
+        self._counts = [0] * len(BUCKET_SECONDS)
+        self._seconds = 0.0
+
+    def add(self, seconds: float) -> None:
+        self._counts[bisect.bisect_left(BUCKET_SECONDS, seconds)] += 1
+        self._seconds += seconds
+
+    def samples(self) -> Iterator[tuple[str, dict[str, str], float]]:
+        """Yield the suffix, the labels and the value of each series, or nothing before the first observation."""
+        if not any(self._counts):
+            return
+        for bound, count in zip(BUCKET_SECONDS, itertools.accumulate(self._counts), strict=True):
+            yield "_bucket", {"le": str(bound).replace("inf", "+Inf")}, count
+        yield "_count", {}, sum(self._counts)
+        yield "_sum", {}, self._seconds
 
 
 class Metrics:
@@ -192,7 +235,10 @@ class Metrics:
     def __init__(self) -> None:
         self._counters: dict[str, dict[Labels, int]] = {}
         self._gauges: dict[str, Callable[[], float | None]] = {}
-        self._tables: dict[str, tuple[str, Callable[[], Mapping[str, int]]]] = {}
+        self._tables: dict[str, tuple[str, Callable[[], Mapping[str, float]]]] = {}
+        self._histograms: dict[str, _Histogram] = {
+            name: _Histogram() for name, (kind, _) in METRICS.items() if kind == "histogram"
+        }
 
     def count(self, name: str, amount: int = 1, **labels: str) -> None:
         """Increment a counter. Raises ValueError if the name is not in METRICS."""
@@ -200,11 +246,15 @@ class Metrics:
         key = tuple(sorted(labels.items()))
         series[key] = series.get(key, 0) + amount
 
+    def observe(self, name: str, seconds: float) -> None:
+        """Add a duration to a histogram."""
+        self._histograms[name].add(seconds)
+
     def gauge(self, name: str, read: Callable[[], float | None]) -> None:
         """Register the function that returns a gauge's value on each scrape, or None if it does not apply."""
         self._gauges[_check_name(name)] = read
 
-    def table(self, name: str, label: str, read: Callable[[], Mapping[str, int]]) -> None:
+    def table(self, name: str, label: str, read: Callable[[], Mapping[str, float]]) -> None:
         """Register counters or gauges that another object maintains.
 
         Each key that ``read`` returns becomes a value of ``label``.
@@ -235,6 +285,9 @@ class Metrics:
                 label, read = self._tables[name]
                 for key, value in sorted(read().items()):
                     metric.add_sample(name, {label: key}, value)
+            if name in self._histograms:
+                for suffix, bucket, value in self._histograms[name].samples():
+                    metric.add_sample(name + suffix, bucket, value)
             if metric.samples:
                 yield metric
 

@@ -78,6 +78,9 @@ class _PlaybackNode(Node):
     def not_ready(self) -> str | None:
         return None
 
+    def contact_problem(self) -> str | None:
+        return None
+
 
 async def show(recording: Recording, port: int, ready: Callable[[str], None]) -> None:
     """Serve a recording on a loopback port until it ends, and call ``ready`` with the URL once the server listens.

@@ -1,30 +1,56 @@
-"""Serve the static files of the web page that shows a world, with strict security headers."""
+"""Serve the web page that shows a world, with strict security headers.
+
+The page is sent as one document, which ``page_bundle`` builds. A browser caches it under the hash of its content, and
+asks on each visit whether that version is still current. The single files are served too, for scripts that import them.
+"""
 
 from __future__ import annotations
 
+import gzip
+import hashlib
 from functools import cache
 from pathlib import Path
 
 from aiohttp import web
 
+from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotFound
+from agentworld_node.api.page_bundle import build_bundle
+from agentworld_node.api.requests import accepts_gzip
 from agentworld_node.node import Node
 
 PAGE_DIR = Path(__file__).parents[1] / "page"
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
-_CONNECT_SRC_WITH_SUPERVISOR = "connect-src 'self' http://127.0.0.1:*/v1/time"
-_SECURITY_HEADERS = {
-    # The page can load and run only its own files. Trusted Types prevent any string from being parsed as HTML.
-    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+# The page can load and run only its own files. Trusted Types prevent any string from being parsed as HTML.
+_POLICY = (
+    "default-src 'none'; script-src {scripts}; style-src {styles}; connect-src {connections}; "
     "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-    "require-trusted-types-for 'script'; trusted-types 'none'",
+    "require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_SELF = "'self'"
+# The page's time controls call the local supervisor, whose port changes with each start.
+_SELF_AND_SUPERVISOR = "'self' http://127.0.0.1:*/v1/time"
+_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-cache",  # a cache may store the response, but must validate it before each use
+    "Vary": "Accept-Encoding",
 }
 
 
-def page_file(node: Node, name: str) -> web.Response:
-    """Return a file of the web page. A storage-only node, which has no world state, returns a short notice instead.
+@dataclass(frozen=True, kw_only=True)
+class _Resource:
+    """The document or a single file, ready to be sent. ``version`` is the hash of its content and its policy."""
+
+    media_type: str
+    content: bytes
+    compressed: bytes
+    policy: str
+    version: str
+
+
+def page_response(request: web.Request, node: Node, *, name: str | None = None) -> web.Response:
+    """Return the web page, or its file ``name``. A storage-only node, which has no world state, returns a notice.
 
     Raises NotFound if the page is disabled or has no such file.
     """
@@ -36,22 +62,38 @@ def page_file(node: Node, name: str) -> web.Response:
         raise NotFound(
             "the web UI is disabled for this world", field="path", remedy="set spec.gateway.page of the World to true"
         )
-    content = _load_files().get(name)
-    if content is None:
+    if name is not None and name not in _load_files():
         raise NotFound("is not a file of the web UI", field="name", value=name)
-    response = web.Response(
-        body=content, content_type=_MEDIA_TYPES[Path(name).suffix], charset="utf-8", headers=_SECURITY_HEADERS
-    )
-    if (
-        node.time_control.state.control
-        # The page's time controls call the local supervisor, whose port changes with each start.
-    ):
-        policy = _SECURITY_HEADERS["Content-Security-Policy"]
-        response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _CONNECT_SRC_WITH_SUPERVISOR)
-    response.enable_compression()  # if the client accepts it; this cuts the size to a third
-    return response
+    resource = _build_resource(name, _SELF_AND_SUPERVISOR if node.time_control.state.control else _SELF)
+    # The tag is weak, because the compressed and the plain response share it.
+    headers = {**_HEADERS, "Content-Security-Policy": resource.policy, "ETag": f'W/"{resource.version}"'}
+    if any(tag.value == resource.version for tag in request.if_none_match or ()):
+        return web.Response(status=304, headers=headers)
+    body = resource.content
+    if accepts_gzip(request):
+        body, headers["Content-Encoding"] = resource.compressed, "gzip"
+    return web.Response(body=body, content_type=resource.media_type, charset="utf-8", headers=headers)
 
 
 @cache
-def _load_files() -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in PAGE_DIR.iterdir() if file.suffix in _MEDIA_TYPES}
+def _build_resource(name: str | None, connections: str) -> _Resource:
+    if name is None:
+        bundle = build_bundle(_load_files())
+        text, media_type = bundle.html, "text/html"
+        scripts, styles = f"{_SELF} {bundle.script_source}", f"{_SELF} {bundle.style_source}"
+    else:
+        text, media_type = _load_files()[name], _MEDIA_TYPES[Path(name).suffix]
+        scripts = styles = _SELF
+    content, policy = text.encode(), _POLICY.format(scripts=scripts, styles=styles, connections=connections)
+    return _Resource(
+        media_type=media_type,
+        content=content,
+        compressed=gzip.compress(content, mtime=0),
+        policy=policy,
+        version=hashlib.sha256(policy.encode() + content).hexdigest()[:32],
+    )
+
+
+@cache
+def _load_files() -> dict[str, str]:
+    return {file.name: file.read_text("utf-8") for file in PAGE_DIR.iterdir() if file.suffix in _MEDIA_TYPES}

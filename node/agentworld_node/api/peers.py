@@ -11,13 +11,15 @@ from typing import Any
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.discovery import key_of_block
 from agentworld_core.ids import providers_key
+from agentworld_core.slow_links import SlowLink
+from agentworld_node.network.interface import Link
 from agentworld_node.node import Node
 
 
 def peers_document(node: Node) -> dict[str, Any]:
     """Return the node's connected, configured and banned peers, and the number of messages dropped by full queues."""
     network, now = node.network, monotonic_ms()
-    connected, counters = network.connected(), network.counters()
+    connected, links, counters = network.connected(), network.links(), network.counters()
     # an observer may know only a peer's address
     listed = {peer.peer_id for peer in node.peers_file.content if peer.peer_id}
     names, offsets = _peer_names(node), node.clocks.offsets_ms()
@@ -34,6 +36,7 @@ def peers_document(node: Node) -> dict[str, Any]:
                 "listed": peer_id in listed,
                 "connected": peer_id in connected,
                 "clock_offset_ms": clock_offsets.get(peer_id),
+                **_link_fields(links.get(peer_id), node.links.slow.get(peer_id)),
                 **_score_fields(node, peer_id, now),
             }
             for peer_id in peer_ids
@@ -83,15 +86,25 @@ def _identity_fields(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str
     return {"peer_id": peer_id, "node_id": node_id or None, "roles": list(roles)}
 
 
+def _link_fields(link: Link | None, slow: SlowLink | None) -> dict[str, Any]:
+    """Return the state of the connection to a peer as JSON fields, which are None if they are unknown."""
+    round_trip_ms = None if link is None else link.round_trip_ms
+    return {
+        "round_trip_ms": round_trip_ms,
+        "latency_ms": round_trip_ms,  # the released name
+        "undelivered_bytes": None if link is None else link.undelivered_bytes,
+        "link_problem": slow.describe() if link and slow and slow.delays_messages else None,
+    }
+
+
 def _score_fields(node: Node, peer_id: str, now: int) -> dict[str, Any]:
     """Return this node's assessment of a peer as JSON fields.
 
-    They are the peer's latency, the number of its recent bans (``strikes``), its active bans, and the reason why this
-    node is backing off from it (``pause``), if it is.
+    They are the number of the peer's recent bans (``strikes``), its active bans, and the reason why this node is
+    backing off from it (``pause``), if it is.
     """
     score = node.scores.score(peer_id)
     return {
-        "latency_ms": min((pace.mean_ms for pace in score.latencies.values()), default=None),
         "strikes": node.scores.penalty_rank(peer_id, now)[2],
         "bans": [
             {"subject": subject, "reason": mark.why, "ends_in_ms": mark.until_ms - now}

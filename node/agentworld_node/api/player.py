@@ -67,6 +67,8 @@ async def world(request: web.Request) -> web.Response:
         )
         if agent_id := _client_of(request).agent_id:
             fields["agent_id"] = agent_id
+        if node.availability.outage():
+            fields["stalled"] = True
         return await compressed_json_response(request, json.dumps(fields).encode())
 
 

@@ -236,25 +236,25 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         return await handler(request)
     except AgentWorldError as error:
         # The traceback may be part of a reference cycle, which would keep the request body in memory.
-        return _error_response(error.with_traceback(None))
+        return error_response(error.with_traceback(None))
     except web.HTTPRequestEntityTooLarge:
         remedy = f"send at most {request.client_max_size} bytes"
-        return _error_response(TooLarge("is too large", field="body", remedy=remedy))
+        return error_response(TooLarge("is too large", field="body", remedy=remedy))
     except web.HTTPException as error:
         return _convert_aiohttp_error(request, error)
     except web.RequestPayloadError:
-        return _error_response(InvalidField("is incomplete or does not match the request headers", field="body"))
+        return error_response(InvalidField("is incomplete or does not match the request headers", field="body"))
     except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
         raise
     except Exception:
         log.exception("%s %s failed", request.method, request.path)
-        return _error_response(AgentWorldError("internal server error; see the node's log for details"), status=500)
+        return error_response(AgentWorldError("internal server error; see the node's log for details"), status=500)
 
 
 def _convert_aiohttp_error(request: web.Request, error: web.HTTPException) -> web.Response:
     """Convert one of aiohttp's own errors, such as an unknown path or method, to our JSON error format."""
     if isinstance(error, web.HTTPNotFound):
-        return _error_response(
+        return error_response(
             NotFound(
                 "is not an endpoint of this API",
                 field="path",
@@ -267,13 +267,14 @@ def _convert_aiohttp_error(request: web.Request, error: web.HTTPException) -> we
         refusal = Unsupported(
             "is not allowed for this endpoint", field="method", value=request.method, remedy=f"use {allowed}"
         )
-        return _error_response(refusal, status=error.status, headers={"Allow": allowed})
-    return _error_response(InvalidField(error.reason, field="request"), status=error.status)
+        return error_response(refusal, status=error.status, headers={"Allow": allowed})
+    return error_response(InvalidField(error.reason, field="request"), status=error.status)
 
 
-def _error_response(
+def error_response(
     error: AgentWorldError, *, status: int | None = None, headers: dict[str, str] | None = None
 ) -> web.Response:
+    """Build the JSON response for an error, by default with the error's own HTTP status."""
     headers = dict(headers or {})
     if isinstance(error, Unauthenticated):
         detail = ', error="invalid_token"' if error.reason == "invalid_token" else ""

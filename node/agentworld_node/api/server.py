@@ -67,7 +67,7 @@ from agentworld_node.api.limits import (
     while_serving,
 )
 from agentworld_node.api.openapi import Operation, openapi_document
-from agentworld_node.api.page import page_file
+from agentworld_node.api.page import page_response
 from agentworld_node.api.peers import peers_document, providers_document
 from agentworld_node.api.player import PLAYER_OPERATIONS, PLAYER_READS
 from agentworld_node.api.player_reads import PlayerReads
@@ -579,12 +579,12 @@ async def transfer_writer(request: web.Request) -> web.Response:
 
 async def page(request: web.Request) -> web.Response:
     """Get the web UI, which shows the world in a browser."""
-    return page_file(request.app[NODE], "index.html")
+    return page_response(request, request.app[NODE])
 
 
 async def page_asset(request: web.Request) -> web.Response:
     """Get a script or style sheet of the web UI."""
-    return page_file(request.app[NODE], request.match_info["name"])
+    return page_response(request, request.app[NODE], name=request.match_info["name"])
 
 
 async def openapi(_request: web.Request) -> web.Response:
@@ -599,9 +599,16 @@ async def livez(request: web.Request) -> web.Response:
 
 
 async def readyz(request: web.Request) -> web.Response:
-    """Check readiness: 200 if the node is in sync and accepts actions, otherwise 503 with the reason."""
-    reason = request.app[NODE].not_ready()
-    return web.Response(text=f"{reason or 'ok'}\n", status=200 if reason is None else 503)
+    """Check readiness: 200 if the node should receive requests, otherwise 503 with the reason.
+
+    A validator must be in sync with a quorum. A gateway or an observer stays ready without one, and the body then
+    starts with ``stalled``.
+    """
+    node = request.app[NODE]
+    if reason := node.not_serving():
+        return web.Response(text=f"{reason}\n", status=503)
+    outage = node.availability.outage()
+    return web.Response(text=f"stalled: {outage}\n" if outage else "ok\n")
 
 
 async def metrics(request: web.Request) -> web.Response:

@@ -32,6 +32,8 @@ DELAY_SECONDS = 0.5
 # world file and cannot report progress, so we add the time that a very slow disk needs for that.
 STALL_SECONDS = 600.0
 SLOW_DISK_BYTES_PER_SECOND = 2**20
+# The iterations of the event loop after which an accepted connection has a handler that can close it.
+_ITERATIONS_TO_SET_UP = 8
 
 
 class StartupServer:
@@ -80,10 +82,18 @@ class StartupServer:
             app, auto_decompress=False, access_log=None, logger=create_server_logger(), shutdown_timeout=0.5
         )
         await runner.setup()
+        assert runner.server is not None
+        loop, hosts = asyncio.get_running_loop(), hosts_to_listen_on(self._config.http_host)
         try:
-            for host in hosts_to_listen_on(self._config.http_host):
-                await web.TCPSite(runner, host, self._port, ssl_context=self._tls).start()
+            listener = await loop.create_server(runner.server, hosts, self._port, ssl=self._tls)
             await asyncio.to_thread(self._stopped.wait)
+            # asyncio leaks a connection that it has accepted but not yet set up when its listener closes. The client
+            # would then wait for an answer until its own timeout.
+            for listening_socket in listener.sockets:
+                loop.remove_reader(listening_socket.fileno())
+            for _ in range(_ITERATIONS_TO_SET_UP):
+                await asyncio.sleep(0)
+            listener.close()
         except OSError as error:
             # If the port is still in use after loading, the node's own server fails with an error that has a remedy.
             log.warning("failed to serve health probes during startup: %s", error)

@@ -20,9 +20,10 @@ from agentworld_client.status import (
     MemberSeen,
     NodeStatus,
 )
+from agentworld_client.util.engine import engine_name
 from agentworld_core.consensus.equivocation import offender_of, slot_of
 from agentworld_core.consensus.events import LockedValue
-from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, verdict
+from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, link_problem, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
@@ -30,8 +31,10 @@ from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
+from agentworld_node.network.interface import Link
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
+from agentworld_node.util.lazy_sandbox import LazySandbox
 
 
 class StatusReporter:
@@ -52,7 +55,7 @@ class StatusReporter:
         certificate = ledger.certificate(chain.height)
         signer = node.keyring.signer_at(chain.next_height)
         writer, term = node.writer()
-        reason = node.not_ready()
+        reason, snapshot = node.not_ready(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         # A problem with the bucket that the world was restored from matters only while data is still missing.
         restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
@@ -64,6 +67,8 @@ class StatusReporter:
             version=self._version,
             rules=MAX_PROTOCOL_VERSION,
             data_format=FORMAT,
+            engine=engine_name(),
+            engine_problem=chain.sandbox.problem if isinstance(chain.sandbox, LazySandbox) else "",
             genesis_hash=chain.genesis_hash,
             uptime_ms=int((time.monotonic() - self._started_at) * 1000),
             head=Head(
@@ -77,6 +82,7 @@ class StatusReporter:
             first_height=ledger.first_height,
             directory=_epoch(chain.scheduled_at(chain.next_height)),
             pending=None if chain.pending is None else _epoch(chain.pending),
+            upgrade_due=ledger.executes and chain.is_upgrade_due,
             revoked_set_hash=revocations.hash,
             revoked=tuple(sorted(revocations.key_ids)),
             checkpoint_ms=node.revocation_comparer.checkpoint_ms,
@@ -92,12 +98,13 @@ class StatusReporter:
             lag=max(0, sync.network_height - chain.height),
             regaining=node.bucket_fallback.may_help and sync.lost_blocks,
             network_height=sync.network_height,
-            progress=node.progress.verdict(),
+            progress=verdict(snapshot),
             beat_problem=node.omissions.beat_problem,
             action_problem=node.omissions.action_problem,
             mempool_actions=len(node.mempool),
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
+            link_problem=link_problem(snapshot),
             members=_members(node),
             storage_state=_storage_state(node),
             storage_used_percent=int(100 * used_ratio(node)),
@@ -109,6 +116,7 @@ class StatusReporter:
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
             bucket_late=node.bucket.lag_reason,
+            bucket_other_worlds=node.bucket.other_worlds,
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
             open_proposals=self._open_proposals.read(chain.tree),
@@ -266,6 +274,21 @@ def _count_failing_rules(node: Node) -> dict[str, int]:
     return {module.module_id: len(module.failing_rules) for module in modules}
 
 
+def _member_links(node: Node) -> dict[str, Link]:
+    """Return the connections to members, by member id. Other peers are left out, because their number is unbounded."""
+    links, members = node.network.links(), node.ledger.directory_at(node.ledger.height + 1).members
+    return {member.member_id: links[member.peer_id] for member in members if member.peer_id in links}
+
+
+def _round_trip_seconds(node: Node) -> dict[str, float]:
+    links = _member_links(node)
+    return {name: link.round_trip_ms / 1000 for name, link in links.items() if link.round_trip_ms is not None}
+
+
+def _undelivered_bytes(node: Node) -> dict[str, int]:
+    return {name: link.undelivered_bytes for name, link in _member_links(node).items()}
+
+
 def register_gauges(node: Node) -> None:
     """Register the gauges and counter tables that are read from the node's components on each scrape."""
     ledger, gauge = node.ledger, node.metrics.gauge
@@ -298,6 +321,8 @@ def register_gauges(node: Node) -> None:
     node.metrics.table("agentworld_rule_failures_total", "module", lambda: ledger.failing_rules.totals)
     node.metrics.table("agentworld_failing_rules", "module", lambda: _count_failing_rules(node))
     node.metrics.table("agentworld_network_total", "name", node.network.counters)
+    node.metrics.table("agentworld_peer_round_trip_seconds", "member", lambda: _round_trip_seconds(node))
+    node.metrics.table("agentworld_peer_undelivered_bytes", "member", lambda: _undelivered_bytes(node))
     if node.alerts is not None:
         alerts = node.alerts
         gauge("agentworld_alerts_waiting", lambda: alerts.counters.waiting)

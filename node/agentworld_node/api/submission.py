@@ -18,6 +18,7 @@ from typing import Any
 
 from aiohttp import web
 
+from agentworld_client.errors import NO_QUORUM
 from agentworld_client.visibility import visible_receipt
 from agentworld_core.access import Client, Role
 from agentworld_core.errors import (
@@ -169,18 +170,27 @@ async def submit(request: web.Request) -> web.Response:
         await asyncio.sleep(admission.delay_ms / 1000)
     if wait_seconds:
         results = await submitter.node.gateway.wait_committed(results, seconds=wait_seconds)
+    response = _describe_results(results, is_list=is_list, is_player=player is not None, has_waited=wait_seconds > 0)
+    if results and all(isinstance(result, AgentWorldError) and result.reason == NO_QUORUM for result in results):
+        response.force_close()  # only this gateway may be cut off, and a new connection can reach another one
+    return response
+
+
+def _describe_results(
+    results: Sequence[SubmitResult], *, is_list: bool, is_player: bool, has_waited: bool
+) -> web.Response:
     if is_list:
-        return _json_response({"results": [describe_result(item, is_player=player is not None) for item in results]})
+        return _json_response({"results": [describe_result(item, is_player=is_player) for item in results]})
     result = results[0]
     if isinstance(result, AgentWorldError):
-        raise result
+        return requests.error_response(result)
     if isinstance(result.receipt, Receipt):
         http_status = 200
-    elif wait_seconds:
+    elif has_waited:
         http_status = 504
     else:
         http_status = 202
-    return _json_response(describe_result(result, is_player=player is not None), status=http_status)
+    return _json_response(describe_result(result, is_player=is_player), status=http_status)
 
 
 def _json_response(fields: dict[str, Any], *, status: int = 200) -> web.Response:

@@ -11,26 +11,31 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Sequence
+from typing import Any, Generic, TypeVar
 
 from agentworld_client.bucket.object_store import explained_errors, open_store
+from agentworld_client.bucket.progress import silence_timeout
 from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotAvailable, NotFound, StateMismatch, TooLarge
+from agentworld_core.errors import AgentWorldError, Busy, NotAvailable, NotFound, StateMismatch
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup.reader import BucketReader
+from agentworld_node.backup.reader import BucketReader, download_blobs
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
-# A peer waits 10 s for a response. With a shorter deadline here, it gets our error message instead of a timeout.
+T = TypeVar("T")
+
+# The longest silence of the bucket. A peer waits 10 s, so it gets our error message instead of a timeout.
 READ_SECONDS = 8.0
 # After a failed connection, requests fail immediately for this long, so that they do not pile up.
 OUTAGE_SECONDS = 5.0
@@ -39,9 +44,45 @@ MAX_PENDING_READS = 32
 MAX_BLOBS_PER_READ = 32
 MAX_EXPECTED_BLOBS = 4096
 MAX_DAMAGED_HEIGHTS = 64
+ABANDONED_READ_SECONDS = 120.0
 
 FIELD = BucketReader.field
 RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStore back at the bucket that has them"
+
+
+class _ResumableReads(Generic[T]):
+    """Lets a read from the bucket continue after its caller has given up, and hands it to the caller's next attempt.
+
+    A peer hears nothing while this node downloads. If the link to the bucket is slow, the peer's request times out, and
+    each retry would start the same download again.
+    """
+
+    def __init__(self) -> None:
+        self._abandoned: dict[Hashable, asyncio.Task[T]] = {}
+
+    async def run(self, key: Hashable, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        task = self._abandoned.pop(key, None) or start_shared_task(read(), name="read-pruned")
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if key in self._abandoned or len(self._abandoned) >= MAX_CONCURRENT_READS:
+                task.cancel()
+            else:
+                self._abandoned[key] = task
+                task.add_done_callback(lambda _task: self._expire(key, task))
+            raise
+
+    def _expire(self, key: Hashable, task: asyncio.Task[T]) -> None:
+        """Forget a finished read: after a while, or immediately if it has failed."""
+
+        def forget() -> None:
+            if self._abandoned.get(key) is task:
+                del self._abandoned[key]
+
+        if task.cancelled() or task.exception() is not None:
+            forget()
+        else:
+            asyncio.get_running_loop().call_later(ABANDONED_READ_SECONDS, forget)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -57,6 +98,8 @@ class PrunedHistory:
         self._outage, self._retry_at = "", 0.0
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._pending = 0
+        self._block_reads = _ResumableReads[tuple[BlockBundle, ...]]()
+        self._blob_reads = _ResumableReads[dict[str, bytes]]()
         # Reusing the source keeps its connections open and its last page of the block index in memory.
         self._source: tuple[tuple[ObjectStoreSpec, str], BucketSource] | None = None
         # Heights by blob id, for the blocks served last. A client can ask for any hash, so a missing blob counts as
@@ -77,6 +120,9 @@ class PrunedHistory:
         pending.
         """
         end = min(start + max(1, limit), self.height + 1)
+        return await self._block_reads.run((start, end), lambda: self._download_blocks(start, end))
+
+    async def _download_blocks(self, start: int, end: int) -> tuple[BlockBundle, ...]:
         stop_at = time.monotonic() + READ_SECONDS / 4
         bundles, size = list[BlockBundle](), 0
         async with self._reading() as source:
@@ -102,18 +148,23 @@ class PrunedHistory:
         The result is empty if this node has pruned nothing. Raises BucketUnavailable if the bucket fails or a blob of a
         recently served block is damaged, and Busy if too many reads are pending.
         """
-        blobs = dict[str, bytes]()
         if not self.height:
-            return blobs
+            return {}
+        wanted_ids = tuple(blob_ids[:MAX_BLOBS_PER_READ])
+        return await self._blob_reads.run(wanted_ids, lambda: self._download_blobs(wanted_ids))
+
+    async def _download_blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
+        blobs = dict[str, bytes]()
         stop_at = time.monotonic() + READ_SECONDS / 4
         async with self._reading() as source:
-            for blob_id in blob_ids[:MAX_BLOBS_PER_READ]:
-                try:
-                    blobs[blob_id] = await source.blob(blob_id)
-                except (NotFound, HashMismatch, TooLarge) as error:
-                    if blob_id in self._expected_blobs:
-                        raise self._record_damage(self._expected_blobs[blob_id], error) from error
-                    log.debug("the bucket does not have a valid blob %s: %s", blob_id, error)
+            async for group in download_blobs(source, blob_ids):
+                for blob_id, result in group.items():
+                    if isinstance(result, bytes):
+                        blobs[blob_id] = result
+                    elif blob_id in self._expected_blobs:
+                        raise self._record_damage(self._expected_blobs[blob_id], result) from result
+                    else:
+                        log.debug("the bucket does not have a valid blob %s: %s", blob_id, result)
                 if blobs and (sum(map(len, blobs.values())) >= MAX_RESPONSE_DATA_BYTES or time.monotonic() >= stop_at):
                     break
         return blobs
@@ -187,7 +238,7 @@ class PrunedHistory:
         self._pending += 1
         has_slot = False
         try:
-            async with asyncio.timeout(READ_SECONDS), self._slots:
+            async with silence_timeout(READ_SECONDS), self._slots:
                 has_slot = True
                 with explained_errors(spec):
                     yield self._source_for(spec)

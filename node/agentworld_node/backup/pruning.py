@@ -33,7 +33,8 @@ from agentworld_client.bucket.layout import (
     verified_page_name,
 )
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
-from agentworld_client.bucket.source import BucketSource
+from agentworld_client.bucket.progress import silence_timeout
+from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
@@ -156,7 +157,7 @@ class Pruner:
         ) as store:
             while True:
                 try:
-                    async with asyncio.timeout(CHECK_TIMEOUT_SECONDS):
+                    async with silence_timeout(CHECK_TIMEOUT_SECONDS):
                         await self._adopt_pruned_pages(store)
                         await self._check_pruned(store)
                 except TimeoutError:
@@ -289,8 +290,10 @@ class Pruner:
             # Another node has uploaded this block with the votes that it had collected.
             del blobs[row.certificate]
             row = listed
-        for blob_id, data in blobs.items():
-            await _ensure_object(store, blob_name(blob_id), data)
+        checks = [(blob_name(blob_id), data) for blob_id, data in blobs.items()]
+        for start in range(0, len(checks), MAX_PARALLEL_DOWNLOADS):
+            group = checks[start : start + MAX_PARALLEL_DOWNLOADS]
+            await asyncio.gather(*(_ensure_object(store, name, data) for name, data in group))
         return row
 
     def _read_local(self, height: int) -> tuple[Row, WorldBlock, dict[str, bytes]]:

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
 from agentworld_client.bucket.object_store import Secrets, open_store, secrets_from_directory
-from agentworld_client.bucket.source import BucketSource
+from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_client.util.ca_bundle import read_ca_bundle
-from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
+from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES, PIECE_BYTES
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, NotFound
+from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound, TooLarge
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
@@ -24,6 +23,34 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 RETRY_SECONDS = 30.0
+
+BlobResult = bytes | NotFound | HashMismatch | TooLarge
+
+
+async def download_blobs(source: BucketSource, blob_ids: Sequence[str]) -> AsyncIterator[dict[str, BlobResult]]:
+    """Download blobs in small groups, and yield each group: the content or the error of each blob, by content id.
+
+    The blobs of a group are downloaded concurrently. To bound the memory, a large blob is a group of its own.
+    """
+
+    async def outcome(download: Awaitable[bytes]) -> BlobResult:
+        try:
+            return await download
+        except (NotFound, HashMismatch, TooLarge) as error:
+            return error
+
+    for start in range(0, len(blob_ids), MAX_PARALLEL_DOWNLOADS):
+        ids = blob_ids[start : start + MAX_PARALLEL_DOWNLOADS]
+        group = dict[str, BlobResult]()
+        if len(ids) > 1:
+            results = await asyncio.gather(*(outcome(source.blob(blob_id, limit=PIECE_BYTES)) for blob_id in ids))
+            group = {
+                item: result for item, result in zip(ids, results, strict=True) if not isinstance(result, TooLarge)
+            }
+            yield group
+        for blob_id in ids:
+            if blob_id not in group:
+                yield {blob_id: await outcome(source.blob(blob_id))}
 
 
 @dataclass(eq=False, kw_only=True)
@@ -76,11 +103,13 @@ class BucketReader:
         blobs = dict[str, bytes]()
 
         async def download(source: BucketSource) -> bool:
-            for blob_id in blob_ids:
+            async for group in download_blobs(source, blob_ids):
+                blobs.update((blob_id, result) for blob_id, result in group.items() if isinstance(result, bytes))
+                for result in group.values():
+                    if isinstance(result, HashMismatch | TooLarge):
+                        raise result
                 if sum(map(len, blobs.values())) >= MAX_RESPONSE_DATA_BYTES:
                     break
-                with contextlib.suppress(NotFound):
-                    blobs[blob_id] = await source.blob(blob_id)
             return bool(blobs)
 
         await self.request(download)

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from agentworld_client.bucket.layout import PAGE_ROWS, blob_name, first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
-from agentworld_client.bucket.source import BucketSource
+from agentworld_client.bucket.source import BucketSource, list_worlds
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -29,6 +29,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -37,12 +38,17 @@ T = TypeVar("T")
 # The maximum delay between polls for new blocks. The delay is random, so that usually only one node uploads them.
 MAX_POLL_SECONDS = 10.0
 SCAN_INTERVAL_SECONDS = 3600.0
-# The number of blobs that are read and uploaded concurrently. Each can be up to 64 MiB in size.
+# The number of large blobs that are read and uploaded concurrently. Each can be up to 64 MiB in size.
 MAX_CONCURRENT_UPLOADS = 4
+# A block has about six blobs, and each takes two round trips. With few at a time, a distant bucket would fall behind.
+MAX_CONCURRENT_SMALL_UPLOADS = 64
+SMALL_BLOB_BYTES = 32 * 1024
 # The full scan uploads at most this many blobs before it yields to new blocks.
 SCAN_BATCH_SIZE = 64
 # If the bucket is behind the ledger for longer than this, it no longer counts as a complete copy.
 MAX_LAG_SECONDS = 60.0
+# The status names at most this many other worlds in the bucket.
+MAX_OTHER_WORLDS = 8
 
 
 @dataclass(eq=False, kw_only=True)
@@ -74,6 +80,8 @@ class BucketUploader(BucketReader):
         """The monotonic time at which the bucket last had all of this node's blocks; initially the startup time."""
         # The bucket that was accessed last, and the last height that its index lists.
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
+        # The bucket whose worlds were listed last, and the genesis hashes of the other worlds in it.
+        self._other_worlds: tuple[ObjectStoreSpec | None, tuple[str, ...]] = (None, ())
         self._uploaded = 0
         self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
@@ -82,6 +90,15 @@ class BucketUploader(BucketReader):
         """The height up to which the bucket has all blocks, or 0 if that is not known for the configured bucket."""
         spec, height = self._listed
         return height if spec is not None and spec == self.spec() else 0
+
+    @property
+    def other_worlds(self) -> tuple[str, ...] | None:
+        """The genesis hashes of other worlds of this name in the configured bucket, or None until it has been listed.
+
+        The operator needs them to detect a new world beside a former one, if it cannot read the bucket itself.
+        """
+        spec, hashes = self._other_worlds
+        return hashes if spec is not None and spec == self.spec() else None
 
     @property
     def uploaded_height(self) -> int:
@@ -208,11 +225,13 @@ class BucketUploader(BucketReader):
         """Keep uploading new blocks to the bucket ``spec``, until the World configures another bucket or CA bundle.
 
         In between, this periodically compares all local blobs with the bucket, and uploads the missing ones. If the
-        ledger has no blocks yet, it only checks that the bucket is reachable, and returns.
+        ledger has no blocks yet, it only lists the worlds in the bucket, and returns.
         """
         next_scan_at, scan, ca_bundle = time.monotonic(), None, self.ca_bundle
         with self._open_index(spec) as index:
-            await index.store.folders()  # report an unusable bucket even if there is nothing to upload yet
+            # This also reports an unusable bucket if there is nothing to upload yet.
+            others = [name for name in await list_worlds(index.store) if name != self.ledger.genesis_hash]
+            self._other_worlds = (spec, tuple(others[:MAX_OTHER_WORLDS]))
             while self.spec() == spec and self.ca_bundle == ca_bundle and self.ledger.height > 0:
                 if scan is None and time.monotonic() >= next_scan_at:
                     await index.load()
@@ -294,15 +313,29 @@ class BucketUploader(BucketReader):
                 yield missing_ids[start : start + SCAN_BATCH_SIZE]
 
     async def _upload_blobs(self, store: ObjectStore, blob_ids: Sequence[str]) -> None:
-        """Upload these blobs from the ledger, a few at a time, skipping any that cannot be read from disk."""
+        """Upload these blobs from the ledger, several at a time, skipping any that cannot be read from disk."""
+        large_slots, remaining_ids = asyncio.Semaphore(MAX_CONCURRENT_UPLOADS), iter(blob_ids)
 
         async def upload(blob_id: str) -> None:
-            # The blob may belong to a deleted snapshot. Otherwise it is damaged, and a later scan uploads it after it
-            # has been repaired from peers.
-            with contextlib.suppress(BlobNotFound, BlobCorrupt):
+            async with large_slots:  # the size is unknown until the blob is read
                 blob = await asyncio.to_thread(self.ledger.blob, blob_id)
-                await store.put_once(blob_name(blob_id), blob)
+                if len(blob) > SMALL_BLOB_BYTES:
+                    await store.put_once(blob_name(blob_id), blob)
+                    return
+            await store.put_once(blob_name(blob_id), blob)
 
-        for start in range(0, len(blob_ids), MAX_CONCURRENT_UPLOADS):
-            await asyncio.gather(*map(upload, blob_ids[start : start + MAX_CONCURRENT_UPLOADS]))
-            self.problem = ""  # the bucket works again; do not wait for the whole upload to report that
+        async def upload_remaining() -> None:
+            for blob_id in remaining_ids:
+                # The blob may belong to a deleted snapshot. Otherwise it is damaged, and a later scan uploads it after
+                # it has been repaired from peers.
+                with contextlib.suppress(BlobNotFound, BlobCorrupt):
+                    await upload(blob_id)
+                    self.problem = ""  # the bucket works again; do not wait for the whole upload to report that
+
+        count = min(len(blob_ids), MAX_CONCURRENT_SMALL_UPLOADS)
+        workers = [start_shared_task(upload_remaining(), name="upload-blobs") for _ in range(count)]
+        try:
+            await asyncio.gather(*workers)
+        finally:
+            for worker in workers:
+                worker.cancel()

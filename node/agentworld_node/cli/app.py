@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 import textwrap
 from collections.abc import Callable
 from enum import Enum
@@ -212,6 +213,13 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
             except AgentWorldError as error:
                 _print_failure(error, output)
                 raise typer.Exit(_exit_code(error)) from None
+            except (MemoryError, RecursionError) as error:
+                if os.environ.get("AGENTWORLD_DEBUG"):
+                    raise
+                from agentworld_client.util.os_errors import exhaustion_error
+
+                _print_failure(exhaustion_error(error), output)
+                raise typer.Exit(FAILED) from None
             if answer is None:
                 return
             if output is Output.json:
@@ -289,10 +297,13 @@ def root(
 
 
 def _print_failure(error: AgentWorldError, output: Output) -> None:
+    from agentworld_core.world.modules.sandbox import SandboxFault
     from agentworld_node.cli.output import print_error
 
     if error.code == "gateway_unreachable":
         explain_unreachable(error)
+    if isinstance(error, SandboxFault):
+        error.message = f"{error.message} (a fault of this machine, not of the module or the world)"
     print_error(error, output)
 
 

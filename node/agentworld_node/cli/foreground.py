@@ -14,6 +14,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 from functools import partial
 from pathlib import Path
 
@@ -95,6 +96,7 @@ async def _run(
         settings = NodeConfig.from_dict(settings_dict)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
     from agentworld_client.keys import load
+    from agentworld_core.world.modules.sandbox import THREAD_STACK_BYTES
     from agentworld_node.access_file import AccessFile
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
@@ -108,9 +110,11 @@ async def _run(
             raise InvalidField("must differ from http_port", field="--internal-port", value=internal_port)
         access = AccessFile(access_path, internal_port=internal_port, identity=load(Path(settings.identity_file)))
     tune_garbage_collector()
+    threading.stack_size(THREAD_STACK_BYTES)  # with a smaller default, each module call would start a thread
     sandbox = LazySandbox(Path(settings.data_folder))
     progress = StartupProgress()
     with StartupServer(settings, progress, access) as startup_server:
+        sandbox.check_engine()
         try:
             node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
         except HistoryMissing as error:

@@ -11,6 +11,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, Reconciliation
 from agentworld_client.util.text import listing
 from agentworld_control.modules.observed import describe_failures
+from agentworld_core.consensus.status import SLOW_LINK
 from agentworld_node.cli.app import Answer
 from agentworld_node.cli.output import format_time, print_pairs
 from agentworld_node.cli.world_view import print_world
@@ -35,6 +36,8 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
             [
                 ("world", document["world_id"]),
                 ("roles", ", ".join(document["roles"])),
+                ("engine", node_status.engine or "not reported"),
+                *([("engine problem", node_status.engine_problem)] if node_status.engine_problem else []),
                 ("height", document["head"]["height"]),
                 ("state root", document["head"]["state_root"]),
                 ("epoch", document["directory"]["epoch"]),
@@ -44,6 +47,7 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 ("sync", _describe_sync(node_status)),
                 ("mempool", document["mempool"]["actions"]),
                 ("progress", document["consensus"]["message"]),
+                *_link_problems(node_status),
                 *_proposer_problems(node_status, world),
                 *_failing_rules(node_status, world),
                 ("clocks", _summarize_clocks(node_status)),
@@ -60,13 +64,19 @@ def describe_clocks(status: NodeStatus) -> list[str]:
     return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
 
 
+def _link_problems(status: NodeStatus) -> list[tuple[str, str]]:
+    """Return a row about the slow links that delay the node's blocks, unless its progress already reports them."""
+    is_reported = status.progress is not None and status.progress.state == SLOW_LINK
+    return [("network", status.link_problem)] if status.link_problem and not is_reported else []
+
+
 def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
     """Return (label, reason) rows that explain why the sequencer has left work out of its blocks.
 
     It postpones the beat (the modules' periodic timer event), or sets an action aside, if the execution crashes or
     times out. The beat's row is omitted if ``world`` is given, because the world's problems already include it.
     """
-    rows = [("beat", status.beat_problem if world is None else ""), ("postponed actions", status.action_problem)]
+    rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
     return [(label, problem) for label, problem in rows if problem]
 
 

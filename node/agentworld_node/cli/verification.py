@@ -34,6 +34,8 @@ def print_verification_report(report: VerificationReport, *, pinned: bool) -> No
             ("governance keys", ", ".join(report.governance_keys)),
             ("heights", f"{report.from_height} to {report.height}"),
             ("checked", checks),
+            *([("engine", report.engine)] if report.engine else []),
+            *([("exported with", f"{report.archive_engine}  (not signed)")] if report.archive_engine else []),
             ("actions", report.actions),
             ("directory epoch", report.epoch),
             *(

@@ -161,13 +161,14 @@ def world_table(state: WorldState) -> Group:
             Text(module.phase, style=_STYLES.get(module.phase, "")),
             module.version or None,
             module.source_hash[:12] or None,
+            module.built_by or None,
             module.since_height if module.version else None,
             _module_remark(module),
         )
         for module in state.modules
     ]
     if modules:
-        tables.append(rows_text(["Module", "Phase", "Version", "Source", "Since height", ""], modules))
+        tables.append(rows_text(["Module", "Phase", "Version", "Source", "Built by", "Since height", ""], modules))
     return Group(title, *tables)
 
 
@@ -182,6 +183,7 @@ def print_world(state: WorldState) -> None:
     console.print(world_table(state))
     if state.progress and not state.stalled:  # A stall is reported in the notes instead, with its reason.
         console.print(f"[green]progress[/] {escape(state.progress)}")
+    _print_engines(state)
     if state.keys:
         console.print(rows_text(["Key", "Signs for", "Generation", "Key ID", "State", ""], key_rows(state)))
     if state.agent_keys:
@@ -203,10 +205,22 @@ def print_world(state: WorldState) -> None:
     for problem in (*state.problems, *state.describe_resources("Stalled")):
         console.print(f"[red]problem[/] {escape(problem)}")
     pending = [*state.describe_resources("Waiting"), *state.describe_resources("Progressing")]
-    for note in (*state.notes, *pending, *state.describe_unregistered()):
+    for note in (*state.notes, *pending, *state.describe_unregistered(), *state.describe_warnings()):
         console.print(f"[yellow]note[/] {escape(note)}")
     if state.undeclared_modules:
         console.print(f"[yellow]note[/] {escape(describe_undeclared(state.undeclared_modules))}")
+
+
+def _print_engines(state: WorldState) -> None:
+    """Print a line for each engine with the validators that use it, unless none has reported its engine."""
+    validators: dict[str, list[str]] = {}
+    for node in state.nodes:
+        if node.kind == "validator":
+            validators.setdefault(node.engine, []).append(node.node_id)
+    if not any(validators):
+        return
+    for engine, names in validators.items():
+        console.print(f"[bold]engine[/] {escape(engine or 'not reported')}: {escape(', '.join(names))}")
 
 
 def _agent_key_rows(state: WorldState) -> list[tuple[object, ...]]:

@@ -1,7 +1,7 @@
 """Build a proposer's blocks, and adapt each block to the outcome of the previous ones.
 
 Block assembly itself is in ``agentworld_core.ledger.assembly``. This module keeps the state between blocks: the
-adaptive limit on the number of actions, the actions that were set aside because executing them crashed or timed out,
+adaptive limits on the size of a block, the actions that were set aside because executing them crashed or timed out,
 and whether the proposer has been so slow that it should step down.
 """
 
@@ -14,9 +14,10 @@ from collections.abc import Sequence
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.bounded_dict import BoundedDict
+from agentworld_core.consensus.links import PreviewGate, TransferSizer
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.assembly import Assembly, assemble_block, count_fitting, time_before_beat
+from agentworld_core.ledger.assembly import PROPOSAL_BYTES, Assembly, assemble_block, count_fitting, time_before_beat
 from agentworld_core.ledger.block import HeaderInput, reissue_block
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
@@ -65,6 +66,9 @@ class BlockBuilder:
 
     def __init__(self) -> None:
         self._sizer = BlockSizer()
+        self.transfers = TransferSizer(max_bytes=PROPOSAL_BYTES)
+        self.preview_gate = PreviewGate()
+        self._last_build_ms = 0
         self._detector = SlowLeaderDetector()
         self._set_aside: BoundedDict[str, tuple[int, Omission]] = BoundedDict(max_size=MAX_SET_ASIDE)
         self._slow_block: BuiltBlock | None = None
@@ -78,15 +82,23 @@ class BlockBuilder:
             # The last beat left no time for actions. If the next beat is already due, actions could starve, so this
             # block gets a timestamp before the beat.
             header = dataclasses.replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
-        waiting, skipped = self._skip_set_aside(waiting, monotonic_ms())
+        now_ms = monotonic_ms()
+        self.transfers.note_finished(now_ms)  # an earlier proposal that is still undecided has failed
+        waiting, skipped = self._skip_set_aside(waiting, now_ms)
         actions = waiting[: self._sizer.limit]
         return BlockPlan(
             header=header,
-            actions=actions[: count_fitting(actions)],
+            actions=actions[: count_fitting(actions, self.transfers.limit(now_ms))],
             directory=directory,
             waiting=len(waiting),
             skipped=skipped,
         )
+
+    def is_preview_useful(self, plan: BlockPlan) -> bool:
+        """Return whether the links are fast enough to announce the planned actions before they are executed."""
+        if self.transfers.is_limited(monotonic_ms()):
+            return False
+        return self.preview_gate.pays_off(len(plan.actions), execution_ms=self._last_build_ms)
 
     def build(self, chain: ChainState, plan: BlockPlan, signer: Ed25519Signer) -> BuiltBlock:
         """Execute and sign the next block, with as many of the planned actions as fit into it."""
@@ -99,6 +111,7 @@ class BlockBuilder:
         self._actions_first = assembly.beat_only
         omissions = (*self._record_failures(assembly, now_ms), *plan.skipped)[:MAX_OMISSIONS]
         wall_ms, cpu_ms = now_ms - started_ms, PROCESS_CLOCK.cpu_ms() - started_cpu_ms
+        self._last_build_ms = wall_ms
         step_down = self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=assembly.failures)
         built = BuiltBlock(assembly=assembly, omissions=omissions, should_step_down=step_down)
         self._slow_block = built if wall_ms > DEADLINE_MS else None

@@ -1,20 +1,23 @@
 """Send and receive compact proposals, which are called offers on the wire.
 
-A large proposal is gossiped without its batch of actions. Each receiver then fetches the batch by its content id from a
-member that has it. The bookkeeping is in ``agentworld_core.consensus.compact_proposals``; this module does the I/O.
+A large proposal is gossiped without its batch of actions. Each receiver rebuilds the batch from its pending actions
+(see ``outlines``), or else fetches it by its content id from a member that has it.
+
+The bookkeeping is in ``agentworld_core.consensus.compact_proposals``; this module does the I/O.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.blob_protocol import MAX_BLOB_RESPONSE_BYTES, Contents, GetContents, check_contents
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
+    MAX_FULL_FRUGAL_BYTES,
     MAX_FULL_PROPOSAL_BYTES,
     MAX_OFFER_BYTES,
     MAX_PARTS,
@@ -25,8 +28,9 @@ from agentworld_core.consensus.compact_proposals import (
 )
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
-from agentworld_core.messages import ProposalBody
+from agentworld_core.messages import ActionEnvelope, ProposalBody
 from agentworld_node.consensus.legacy_parts import LegacyPartExchange
+from agentworld_node.consensus.outlines import OutlineExchange
 from agentworld_node.metrics import Metrics
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.util.aio import Spawner
@@ -38,11 +42,6 @@ BATCH_SUBJECT = "batch"
 
 Old blocks are fetched with the same request type, but that is slower and less urgent, so it has its own category.
 """
-BATCH_TIMEOUT_SECONDS = 30.0
-"""The timeout for fetching a whole batch, long enough for a slow link.
-
-An unresponsive peer delays the fetch by less than this, because other peers are asked in parallel.
-"""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -50,13 +49,14 @@ class OfferExchange:
     """Converts large proposals to compact ones (offers), serves their batches, and fetches the batches of peers.
 
     ``is_member`` returns whether a peer is a member. ``deliver`` receives the id of the peer that supplied a batch and
-    the encoded full proposal, as if that peer had gossiped it.
+    the encoded full proposal, as if that peer had gossiped it. ``pending_actions`` returns the uncommitted actions.
     """
 
     content: BlobExchange
     metrics: Metrics
     is_member: Callable[[str], bool]
     deliver: Callable[[str, bytes], object]
+    pending_actions: Callable[[], Iterable[ActionEnvelope]]
 
     def __post_init__(self) -> None:
         self._batches = OfferedBatches()
@@ -64,20 +64,32 @@ class OfferExchange:
         self._legacy = LegacyPartExchange(
             self.content.world_id, self.content.requester.network, self._batches, self.metrics
         )
+        self.outlines = OutlineExchange(
+            world_id=self.content.world_id,
+            requester=self.content.requester,
+            is_member=self.is_member,
+            pending_actions=self.pending_actions,
+        )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start to serve batches to peers. Fetches run as tasks in ``tasks``."""
         self._spawner.open(tasks)
         self._legacy.start()
+        self.outlines.start()
         self.content.read_proposal_batch = self._read_batch
 
-    def create_offer(self, body: ProposalBody, *, size: int) -> bytes | None:
+    def is_fetching(self, height: int) -> bool:
+        """Return whether the batch of a proposal for this height is on its way."""
+        return self._batches.is_fetching(height)
+
+    def create_offer(self, body: ProposalBody, *, size: int, is_frugal: bool = False) -> bytes | None:
         """Return the encoded compact form of a proposal, and start to serve its batch to peers.
 
         ``size`` is the length of the encoded full proposal. Return None if the full proposal must be gossiped instead,
-        because it is small or exceeds the limits of the compact form.
+        because it is small or exceeds the limits of the compact form. ``is_frugal`` lowers the size that counts as
+        small.
         """
-        if size <= MAX_FULL_PROPOSAL_BYTES:
+        if size <= MAX_FULL_PROPOSAL_BYTES and (not is_frugal or size <= MAX_FULL_FRUGAL_BYTES):
             return None
         batch = self._batches.served.get(body.block.action_root) or self._batches.serve(body.block, encode(body.batch))
         if len(batch.parts) > MAX_PARTS:
@@ -96,7 +108,10 @@ class OfferExchange:
             raise HashMismatch(
                 "comes from a peer that is banned for sending invalid batches", field="offer", value=peer_id
             )
-        batch = self._batches.served.get(offer.block.action_root)
+        root = offer.block.action_root
+        batch = self._batches.served.get(root)
+        if batch is None and root in self.outlines.batches:  # the proposal has arrived in full before
+            batch = self._batches.serve(offer.block, encode(self.outlines.batches[root]))
         if batch is not None:
             self.deliver(peer_id, encode_full_proposal(offer, batch.data))
             return
@@ -110,11 +125,27 @@ class OfferExchange:
     def note_decided(self, height: int) -> None:
         """Cancel the downloads of proposed action batches up to ``height``, at which a block has been decided."""
         self._batches.note_decided(height)
+        self.outlines.note_decided(height)
 
     async def _fetch(self, fetch: BatchFetch, part_count: int) -> None:
         root = fetch.block.action_root
-        request = GetContents(self.content.world_id, (root,), None)
         count_parts = partial(self.metrics.count, "agentworld_parts_total", part_count)
+        try:
+            rebuilt = await self.outlines.rebuild(fetch)
+            supplier_id, batch = rebuilt or await self._download(fetch, partial(count_parts, outcome="wrong"))
+        except AgentWorldError as error:
+            log.debug("failed to fetch batch %s from any peer: %s", root, error)
+            count_parts(outcome="refused")
+            self._batches.finish_fetch(fetch, None)
+            return
+        count_parts(outcome="fetched")
+        for proposal in self._batches.finish_fetch(fetch, batch):
+            self.deliver(supplier_id, proposal)
+
+    async def _download(self, fetch: BatchFetch, count_wrong: Callable[[], None]) -> tuple[str, bytes]:
+        """Download a whole batch from the members that respond best, and return its supplier's id and the batch."""
+        root = fetch.block.action_root
+        request = GetContents(self.content.world_id, (root,), None)
 
         async def parse_response(peer_id: str, response: bytes) -> tuple[str, bytes]:
             try:
@@ -124,28 +155,18 @@ class OfferExchange:
                 return peer_id, check_contents(request, contents)[root]
             except AgentWorldError as error:
                 if not isinstance(error, NotFound):
-                    count_parts(outcome="wrong")
+                    count_wrong()
                 raise
 
-        try:
-            supplier_id, batch = await self.content.requester.request(
-                BATCH_SUBJECT,
-                encode(request),
-                parse_response,
-                peers=fetch.members,
-                preferred=fetch.offers,
-                not_found=fetch.lacking,
-                seconds=BATCH_TIMEOUT_SECONDS,
-                send=partial(self._legacy.request, fetch.offers),
-            )
-        except AgentWorldError as error:
-            log.debug("failed to fetch batch %s from any peer: %s", root, error)
-            count_parts(outcome="refused")
-            self._batches.finish_fetch(fetch, None)
-            return
-        count_parts(outcome="fetched")
-        for proposal in self._batches.finish_fetch(fetch, batch):
-            self.deliver(supplier_id, proposal)
+        return await self.content.requester.request(
+            BATCH_SUBJECT,
+            encode(request),
+            parse_response,
+            peers=fetch.members,
+            preferred=fetch.offers,
+            not_found=fetch.lacking,
+            send=partial(self._legacy.request, fetch.offers),
+        )
 
     def _read_batch(self, content_id: str) -> bytes | None:
         """Return the encoded batch of actions that a peer has requested, or None if this node does not serve it."""

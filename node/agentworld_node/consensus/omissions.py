@@ -27,7 +27,7 @@ from agentworld_core.ledger.omissions import (
     describe_omission,
     remedy_for,
 )
-from agentworld_core.messages import WorldBlock
+from agentworld_core.messages import Directory, WorldBlock
 from agentworld_node.consensus.beat_timer import BeatTimer
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
@@ -44,6 +44,14 @@ A tolerance is needed because the notice and its block travel separately.
 """
 REPORT_DURATION_MS = 300_000
 """The time for which the node's status and alerts mention an action whose execution crashed or timed out."""
+
+
+def identify_author(directory: Directory, peer_id: str) -> str:
+    """Return the id of the validator that has gossiped a message. Raises Unauthorized for any other peer."""
+    for member in directory.members:
+        if member.peer_id == peer_id:
+            return member.member_id
+    raise Unauthorized("is not a validator", field="peer_id", value=peer_id)
 
 
 @dataclass(kw_only=True, eq=False)
@@ -71,13 +79,22 @@ class OmissionExchange:
 
     @property
     def action_problem(self) -> str:
-        """The reason why a proposer last dropped an action that it could not execute, with a remedy.
+        """The reason why an action was last left out because it failed or was disputed, with a remedy.
 
         It is an empty string if that has not happened in the last five minutes.
         """
         if self._last_action_problem is None or monotonic_ms() - self._last_action_problem[0] > REPORT_DURATION_MS:
             return ""
         return self._last_action_problem[1]
+
+    def note_action_problem(self, problem: str) -> None:
+        """Record why an action was left out of the blocks, for the node's status and alerts."""
+        self._last_action_problem = monotonic_ms(), problem
+
+    def postpone_beat(self, problem: str) -> None:
+        """Postpone the next timer event (beat), and record the reason for the node's status and alerts."""
+        self._beat_problem = problem
+        self.beat.postpone()
 
     def start(self) -> None:
         """Subscribe to the notices in which other proposers list the actions and timer events that they left out."""
@@ -107,11 +124,8 @@ class OmissionExchange:
         return topic(self.ledger.genesis.world_id, "consensus.omissions")
 
     def _receive(self, peer_id: str, payload: bytes) -> bool:
-        members = self.ledger.directory_at(self.ledger.height + 1).members
-        author_id = next((member.member_id for member in members if member.peer_id == peer_id), None)
         try:
-            if author_id is None:
-                raise Unauthorized("is not a validator", field="peer_id", value=peer_id)
+            author_id = identify_author(self.ledger.directory_at(self.ledger.height + 1), peer_id)
             notice = decode(Omissions, payload, limit=NOTICE_LIMIT)
         except AgentWorldError as error:
             self.metrics.count("agentworld_messages_refused_total", topic="omissions", code=error.code)
@@ -129,12 +143,11 @@ class OmissionExchange:
         proposer_id = block.proposer_id
         problem = f"{describe_omission(omission, proposer_id)}; {remedy_for(omission, proposer_id)}"
         if omission.action_id is None:
-            self._beat_problem = problem
             if block.timestamp_ms == self.ledger.chain.time_ms:  # otherwise the notice is late, and the beat has run
-                self.beat.postpone()
+                self.postpone_beat(problem)
             metric = "agentworld_beats_postponed_total"
         else:
-            self._last_action_problem = monotonic_ms(), problem.replace("the action", f"action {omission.action_id}", 1)
+            self.note_action_problem(problem.replace("the action", f"action {omission.action_id}", 1))
             self.drop_action(omission.action_id, SetAside(omission, proposer_id))
             metric = "agentworld_actions_set_aside_total"
         if proposer_id == self.node_id:

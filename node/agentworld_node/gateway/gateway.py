@@ -9,7 +9,8 @@ Actions arrive by three paths, all of which end in ``_check_unseen`` and ``_add_
 - From clients (``submit``), small requests together (``Intake``). These are the node's *own* actions, which it gossips
   until they are committed or expire (``OwnActions``).
 - From peers, through a fair queue (``GossipQueue``). In a busy world, a node that will not propose soon *defers* these
-  actions: it holds them unverified, because most of them will be committed before it needs them.
+  actions: it holds them unverified, because most of them will be committed before it needs them. If the
+  mempool is full, they wait in the ``Overflow``.
 - From the mempool file, after a restart (``restore_actions``).
 
 An action leaves the mempool when it is committed, when it expires, when a committed action invalidates its nonce or
@@ -26,6 +27,7 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import NamedTuple
 
+from agentworld_client.errors import NO_QUORUM
 from agentworld_client.util.clock import monotonic_ms, unix_ms, world_ms
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode
@@ -47,7 +49,7 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import topic
 from agentworld_core.membership.directory import usable_governance
-from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
+from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Directory, Receipt
 from agentworld_core.ordering.deferred import BUSY_ACTIONS, DeferredActions, GossipedAction
 from agentworld_core.ordering.mempool import (
     RETRY_AFTER_MS,
@@ -58,6 +60,7 @@ from agentworld_core.ordering.mempool import (
 )
 from agentworld_core.ordering.origins import (
     AGENT_FLAG,
+    BACKLOG_NOTICE,
     MAX_MESSAGE_BYTES,
     UNKNOWN,
     ActionOrigins,
@@ -77,6 +80,7 @@ from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.intake import Intake, Request
 from agentworld_node.gateway.key_changes import EarlyActions, awaited_key_error, expected_nonce, is_key_error
 from agentworld_node.gateway.mempool_file import SavedAction
+from agentworld_node.gateway.overflow import Overflow
 from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.ledger.ledger import Ledger
@@ -86,8 +90,11 @@ from agentworld_node.util.aio import SMALL_BYTES, offload, sleep_aligned
 
 log = logging.getLogger(__name__)
 
-# Uncommitted own actions are gossiped again at this interval.
+# At this interval, actions expire, and a few own actions that make no progress are gossiped again.
 REPEAT_SECONDS = 3.0
+# The links are checked at this interval while actions are pending.
+LINK_POLL_SECONDS = 0.25
+MAX_GOSSIPING_PEERS = 256
 MAX_SHARING_ACTIONS = 16
 """A request with more actions does not share a round of the intake, because it would delay other clients."""
 # The number of dropped actions whose reason is remembered for receipt queries.
@@ -166,11 +173,17 @@ class GatewayRole:
     """Returns the error for a timestamp that this node's clock allows but the validators' clocks do not, or None."""
     steady_leader: Callable[[], str | None] = lambda: None
     """Returns the peer id of the validator that is expected to propose the next block soon, or None."""
+    has_outage: Callable[[], bool] = lambda: False
+    """Returns whether this node cannot deliver actions, because it has no quorum."""
+    may_lack_rules: Callable[[], bool] = lambda: False
+    """Returns whether the validators may have activated rules that this node does not have yet."""
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "action")
         self._deduplicator = Deduplicator(ledger=self.ledger, mempool=self.mempool)
-        self._own_actions = OwnActions(self.ledger.genesis.world_id, mempool=self.mempool, network=self.network)
+        self._own_actions = OwnActions(
+            self.ledger.genesis.world_id, mempool=self.mempool, network=self.network, directory=self._directory
+        )
         self._intake: Intake[SubmitResult] = Intake(
             self._submit_together, wait_until_free=self._wait_until_free, while_busy=self._admitting
         )
@@ -179,6 +192,9 @@ class GatewayRole:
         self._waiters = CommitWaiters(MAX_AWAITED_ACTIONS)
         self._gossip_queue = GossipQueue()
         self._early_actions = EarlyActions()
+        self._overflow = Overflow()
+        self._has_pending = asyncio.Event()
+        self._gossiping_peers: BoundedDict[str, None] = BoundedDict(max_size=MAX_GOSSIPING_PEERS)
         self._key_change_height = 0  # of the last block that may have changed an agent's key
         self._last_block_actions = 0
         self._last_message_number = 0
@@ -204,6 +220,7 @@ class GatewayRole:
         tasks.create_task(self._process_gossip_forever(), name="actions-from-gossip")
         tasks.create_task(self._admit_deferred_forever(), name="deferred-actions")
         tasks.create_task(self._repeat_forever(), name="repeat-actions")
+        tasks.create_task(self._watch_links_forever(), name="watch-links")
 
     async def submit(
         self,
@@ -348,7 +365,10 @@ class GatewayRole:
                 error = errors[id(action)] if id(action) in errors else refusal or _original_dropped_error()
                 if is_key_error(error):
                     error = awaited_key_error(action, self.mempool.of_actor(action.actor_id)) or error
+                error = self._temporary_error(action, error, blocked_actors)
                 error = objection or error or self.check_timestamp(action.timestamp_ms)
+                if error is None and (busy := self._own_actions.refusal(action, source)) is not None:
+                    blocked_actors.setdefault(action.actor_id, busy)
                 if error is None and source and action.actor_id not in blocked_actors:
                     self._charge_rate_limit(action, blocked_actors)
                 entry = self._add_to_mempool(action, error, source=source, blocked_actors=blocked_actors, origin=origin)
@@ -361,6 +381,21 @@ class GatewayRole:
             origin = (0, entry.sender)
             added.append(entry)
         return results
+
+    def _temporary_error(
+        self, action: ActionEnvelope, error: AgentWorldError | None, blocked_actors: BlockedActors
+    ) -> AgentWorldError | None:
+        """Return the error with which a client should retry an action at this node, or else ``error`` unchanged."""
+        if error is None:
+            return None
+        if error.reason == NO_QUORUM and self.mempool.lowest_nonce(action.actor_id, action.public_key) is not None:
+            # At another gateway, the action could overtake the earlier one, which only this node may have.
+            return NotAvailable(error.message, remedy=error.remedy, retry_after_ms=RETRY_AFTER_MS)
+        if isinstance(error, Unsupported) and error.field == "payload_cbor" and self.may_lack_rules():
+            message = f"this node is loading new rules, and has none for actions of kind {action.action_kind} yet"
+            busy = Busy(message, remedy="submit it again", retry_after_ms=RETRY_AFTER_MS)
+            return blocked_actors.setdefault(action.actor_id, busy)
+        return error
 
     def _duplicate(self, action: ActionEnvelope) -> Accepted | None:
         original = self._lookup(action.action_id)
@@ -446,7 +481,7 @@ class GatewayRole:
             if id(saved.action) not in still_new or action_id in self.mempool:
                 continue
             try:
-                self._add_to_mempool(
+                entry = self._add_to_mempool(
                     saved.action,
                     errors[id(saved.action)],
                     source=saved.source,
@@ -457,7 +492,7 @@ class GatewayRole:
                     accepted_at_ms=saved.accepted_at_ms,
                 )
                 if saved.own:
-                    self._own_actions.restore(action_id, age_seconds=REPEAT_SECONDS)
+                    self._own_actions.restore(entry)
             except (Busy, ActorLimit):
                 to_retry.append(saved)
             except AgentWorldError as error:
@@ -520,6 +555,14 @@ class GatewayRole:
             return Unsupported("this node is an observer and does not accept actions", remedy=remedy)
         if self.stopping.is_set():
             return _not_running_error("the node is stopping")
+        if self.has_outage():
+            # All gateways use the same text, because the JavaScript client takes a new one for progress.
+            return NotAvailable(
+                "the world is stalled: this gateway cannot reach a quorum of the validators",
+                remedy="submit the action again later; `agentworld status` shows the state of the validators",
+                retry_after_ms=RETRY_AFTER_MS,
+                reason=NO_QUORUM,
+            )
         problem = self.ledger.write_problem  # pass on only the cause: the remedy is for the administrator
         return None if problem is None else Busy(problem.cause, remedy="try another node")
 
@@ -630,6 +673,7 @@ class GatewayRole:
             blocked_actors[action.actor_id] = refused
             raise
         self._drop_reasons.pop(action.action_id, None)
+        self._has_pending.set()
         return entry
 
     # Gossip
@@ -638,17 +682,21 @@ class GatewayRole:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
             return False
         try:
-            self._peer_origins.record(peer_id, decode(ActionOrigins, payload, limit=MAX_MESSAGE_BYTES))
+            origins = decode(ActionOrigins, payload, limit=MAX_MESSAGE_BYTES)
+            self._peer_origins.record(peer_id, origins)
         except AgentWorldError as error:
             self._count_refused(error)
             self.scores.ban(peer_id, "action", monotonic_ms(), why=str(error))
             return False
+        if origins == BACKLOG_NOTICE:
+            self.mempool.transit.note_backlog(monotonic_ms())
         return True
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
             self._count_refused(Busy("the peer is banned for relaying invalid actions"))
             return False
+        self._gossiping_peers[peer_id] = None
         # An encoded message ends with the public key of its last action, which identifies the client without any
         # decoding.
         client, _ = self._peer_origins.get(peer_id, payload[-PUBLIC_KEY_BYTES:])
@@ -676,6 +724,7 @@ class GatewayRole:
             entries = self.deferred.defer(entries, monotonic_ms())
         if self.deferred:
             self._has_deferred.set()
+            self._has_pending.set()
         if entries:
             await self.admit_deferred()  # the deferred actions arrived first, and the new ones may depend on them
             await self._admit(entries)
@@ -764,9 +813,40 @@ class GatewayRole:
     def _add_gossiped(
         self, entry: GossipedAction, error: AgentWorldError | None, blocked_actors: BlockedActors
     ) -> None:
-        """Add a peer's action like ``_add_to_mempool``. Keep one with an unknown key, which may be a new one."""
+        """Add a peer's action like ``_add_to_mempool``.
+
+        Keep it for later if it is refused for lack of room, or for an unknown key, which may be a new one.
+        """
         if is_key_error(error):
             self._early_actions.add(entry)
+        if error is None and self._overflow.has_earlier(entry.action):
+            error = Busy("an earlier action of the agent waits for room in the mempool")
+            self._overflow.add(entry)
+        try:
+            self._pool_gossiped(entry, error, blocked_actors)
+        except (Busy, ActorLimit):
+            if error is None:
+                self._overflow.add(entry)
+            raise
+
+    def _admit_overflow(self) -> None:
+        """Move the gossiped actions for which there is room now to the mempool, and discard the stale ones."""
+
+        def admit(entry: GossipedAction) -> bool:
+            try:
+                if self._deduplicator.filter_unseen([entry.action]):
+                    self._pool_gossiped(entry, self._recheck_key(entry.action, None), {})
+            except (Busy, ActorLimit):
+                return False
+            except AgentWorldError as refused:
+                self._count_refused(refused)
+            return True
+
+        self._overflow.drain(admit)
+
+    def _pool_gossiped(
+        self, entry: GossipedAction, error: AgentWorldError | None, blocked_actors: BlockedActors
+    ) -> None:
         source, origin = self._place_gossiped(entry.action, entry.peer_id)
         waited_ms = monotonic_ms() - entry.since_ms
         self._add_to_mempool(
@@ -804,7 +884,30 @@ class GatewayRole:
         while True:
             await sleep_aligned(REPEAT_SECONDS)
             self._drop_expired()
-            await self._own_actions.repeat(min_age_seconds=REPEAT_SECONDS)
+            await self._own_actions.repeat()
+
+    async def _watch_links_forever(self) -> None:
+        while True:
+            await self._has_pending.wait()
+            self._measure_transit()
+            self._own_actions.check_links()
+            await sleep_aligned(LINK_POLL_SECONDS)
+            if not self.mempool and not self.deferred:
+                self._has_pending.clear()
+
+    def _measure_transit(self) -> None:
+        """Tell the mempool how long a missing nonce may take to arrive from a validator or another gateway."""
+        validators = {member.peer_id for member in self._directory().members}
+        self.mempool.transit.note_links(
+            (link.round_trip_ms or 0, link.is_receiving)
+            for peer_id, link in self.network.links().items()
+            if peer_id in validators or peer_id in self._gossiping_peers
+        )
+        if self._overflow:
+            self.mempool.transit.note_backlog(monotonic_ms())
+
+    def _directory(self) -> Directory:
+        return self.ledger.directory_at(self.ledger.chain.next_height)
 
     # Removal from the mempool
 
@@ -816,6 +919,8 @@ class GatewayRole:
         action_ids = [action.action_id for action in bundle.batch.actions]
         self._last_block_actions = len(action_ids)
         self.mempool.remove_block(action_ids)
+        self.mempool.transit.committed_at_ms = monotonic_ms()
+        self._overflow.remove(action_ids)
         if skipped := self.deferred.note_block(action_ids, monotonic_ms()):
             self.metrics.count("agentworld_actions_deferred_total", skipped, outcome="committed")
         has_applied_proposal = any(map(self._applies_proposal, bundle.batch.actions))
@@ -833,17 +938,18 @@ class GatewayRole:
             if has_applied_proposal or any(action.action_kind == AGENT_REKEY for action in bundle.batch.actions):
                 self._key_change_height = bundle.block.height
                 self._admit_early_actions()
+            self._admit_overflow()
             return
         # The ledger has just started from a snapshot at this block. Pending actions may have been committed in earlier
         # blocks, whose receipts only other nodes have. Drop the stale actions, but do not report them as refused.
         self._drop_stale({entry.action.actor_id for entry in self.mempool})
         self._drop_reasons.clear()
         self.deferred.clear()  # their gateways gossip them again if they are still pending
+        self._overflow = Overflow()
 
     def _update_governance_keys(self) -> None:
         """Give mempool priority to the unrevoked governance keys of the next block's membership directory."""
-        directory = self.ledger.directory_at(self.ledger.chain.next_height)
-        keys = usable_governance(directory, self.ledger.revocations.key_ids)
+        keys = usable_governance(self._directory(), self.ledger.revocations.key_ids)
         self.mempool.set_governance_keys(frozenset(key.public_key for key in keys))
 
     def _applies_proposal(self, action: ActionEnvelope) -> bool:
@@ -880,13 +986,16 @@ class GatewayRole:
         if expired:
             log.warning("dropped %d expired actions from the mempool", len(expired))
             self.metrics.count("agentworld_actions_expired_total", len(expired))
+            self._admit_overflow()
             self.validator.work_changed()
 
     def set_aside(self, action_id: str, error: AgentWorldError) -> None:
         """Drop an action that the proposer could not execute, and report ``error`` to its sender."""
         self._recently_set_aside()[action_id] = monotonic_ms() + LATE_COPY_MS
+        self._overflow.remove([action_id])
         if self.deferred.remove([action_id]) or action_id in self.mempool:
             self._drop(action_id, error)
+            self._admit_overflow()
             self.validator.work_changed()
 
     def _recently_set_aside(self) -> dict[str, int]:

@@ -28,6 +28,7 @@ from typing import Any
 
 from agentworld_client.events import EventKeys
 from agentworld_client.json_format import lazy_events_document
+from agentworld_client.util.os_errors import exhaustion_error
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.status import WriteProblem
@@ -86,7 +87,7 @@ from agentworld_node.ledger.records import (
     create_log_start,
     votes_above,
 )
-from agentworld_node.ledger.recovery import Recovery
+from agentworld_node.ledger.recovery import Recovery, explain_mismatch
 from agentworld_node.ledger.retention import Retention
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
@@ -885,8 +886,16 @@ class Ledger:
         except (ExecutionMismatch, SandboxFault) as error:
             # The certificate has already been verified. Either this node computes a different result than the quorum,
             # or its sandbox has failed and there is no result. In both cases it cannot continue.
-            self.fail(error)
+            try:
+                if isinstance(error, ExecutionMismatch):
+                    error.remedy = await asyncio.to_thread(explain_mismatch, self.chain, bundle)
+            finally:
+                self.fail(error)
             raise
+        except (MemoryError, RecursionError) as error:
+            fault = exhaustion_error(error)
+            self.fail(fault)
+            raise fault from error
 
     # Snapshots
 

@@ -10,16 +10,20 @@ import dataclasses
 import logging
 from collections.abc import Container, Iterator
 
+from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import decode
 from agentworld_core.consensus.certificates import round_of
 from agentworld_core.consensus.equivocation import EvidenceSet
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.block import Execution, HeaderInput, execute
 from agentworld_core.ledger.chain import ChainState, ScheduledDirectory, without_state
+from agentworld_core.ledger.engine_stack import DiagnosticReplay
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot
+from agentworld_core.ledger.journal import read_events
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import BlockBundle, Directory, Equivocation, Genesis, Revocation, WorldBlock
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, read_block, read_bundle
 from agentworld_node.ledger.records import EVIDENCE, RECORD_LIMIT, REVOCATION
@@ -111,15 +115,24 @@ class Recovery:
                 execution = execute(chain, bundle.batch, HeaderInput.of(bundle.block))
                 chain = execution.chain_after(bundle.block)
             except StateMismatch as error:
+                remedy = self._explain_by_stack(chain, bundle)
+                remedy = remedy or "run the version of agent-world that wrote this data directory"
                 raise StateMismatch(
                     f"replaying the stored blocks does not reproduce block {height}: {error.message}",
                     field="data_folder",
                     value=self._world.data_dir,
-                    remedy=(
-                        "run the version of agent-world that wrote this data directory. The directory was not modified"
-                    ),
+                    remedy=f"{remedy}. The directory was not modified",
                 ) from error
             yield bundle, execution
+
+    def _explain_by_stack(self, chain: ChainState, bundle: BlockBundle) -> str:
+        """Describe how the engine's stack makes the replay of a stored block differ, or return "" if it does not."""
+        try:
+            stated = read_events(bundle.block.segments, self._world.get)
+            stack = DiagnosticReplay(chain, bundle).compare(stated, engine=engine_name())
+        except (BlobNotFound, BlobCorrupt, StateMismatch):
+            return ""
+        return "" if stack is None else str(stack)
 
     def _read_or_drop(self, row: BlockRow) -> WorldBlock | None:
         """Return the block of an index row. If it is unreadable, drop it and all later blocks, and return None."""
@@ -149,3 +162,21 @@ class Recovery:
         """Return the membership directories that blocks have introduced since the genesis, oldest first."""
         hashes = [row.hash for row in self._world.directories()]
         return [decode(Directory, self._world.get(item), limit=RECORD_LIMIT) for item in hashes]
+
+
+def explain_mismatch(chain: ChainState, bundle: BlockBundle) -> str | None:
+    """Return advice for a peer's block that executes differently here, if the engine's stack may be the cause.
+
+    The node lacks the block's events, so it can detect only an overflow of its own.
+    """
+    if chain.sandbox is None or open_table(chain.tree) is None:
+        return None
+    replay = DiagnosticReplay(chain, bundle)
+    if (stack := replay.compare(None, engine=engine_name())) is not None:
+        return str(stack)
+    if not replay.depends_on_engine:
+        return None
+    return (
+        f"this machine has {engine_name()}. To see whether another engine explains the difference, run"
+        " `agentworld verify --replay` here, with the --gateway of another node"
+    )

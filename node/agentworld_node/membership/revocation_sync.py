@@ -53,6 +53,8 @@ MAX_ABSENCE_SECONDS = 5.0
 # A member's checkpoint, and this node's last sync with a member, are stale after this many checkpoint intervals.
 MISSED_CHECKPOINTS = 10
 CHECKPOINT_LIMIT = 1024
+MAX_COMPARISON_SECONDS = 30.0
+"""The report waits this long for one member, which could trickle its response. The sync itself has no such limit."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -384,7 +386,10 @@ class RevocationComparer:
         elif checkpoint.set_hash == self.keyring.revocations.hash:
             return "in_sync", 0
         # The checkpoint is missing, stale or different, but may just be outdated. Compare with the member directly.
-        result = await self.revocations.reconcile(member.peer_id)
+        try:
+            result = await asyncio.wait_for(self.revocations.reconcile(member.peer_id), MAX_COMPARISON_SECONDS)
+        except TimeoutError:
+            return "silent", 0
         if result is None:
             return "silent", 0
         state = "in_sync" if result.in_sync else "diverged"

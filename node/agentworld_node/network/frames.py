@@ -23,6 +23,8 @@ _MORE = 0x80
 # A fragment plus our header and yamux's fits in one Noise message (65,519 bytes). A larger fragment would need two
 # yamux frames and two Noise messages.
 MAX_FRAGMENT_BYTES = 65_000
+MIN_FRAGMENT_BYTES = 1400
+"""The size of the fragments on the slowest links, which is about one TCP segment."""
 # Messages up to this size are exempt from the byte limit of the send queue.
 _SMALL_MESSAGE_BYTES = 4 * 1024
 _MAX_QUEUED_MESSAGES = 4096
@@ -70,11 +72,32 @@ class FrameReader:
     """
 
     def __init__(self, *, message_bytes: int, open_messages: int):
+        self.response_bytes = 0
+        """The total size of the complete VALUE frames so far."""
         self._message_bytes = message_bytes
         self._open_messages = open_messages
         self._partial_frame = b""  # the start of a frame that has not fully arrived
         self._fragments: dict[tuple[Kind, int], bytearray] = {}
         self._buffered_bytes = 0
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a message has arrived in part."""
+        return bool(self._partial_frame or self._fragments)
+
+    @property
+    def is_receiving_response(self) -> bool:
+        """Whether some fragments of a response have arrived, and more will follow."""
+        return any(kind is Kind.VALUE for kind, _ in self._fragments)
+
+    def partial_response_bytes(self, number: int) -> int:
+        """Return how much of an incomplete response has arrived, including the start of a frame."""
+        size = len(self._fragments.get((Kind.VALUE, number), b""))
+        if len(self._partial_frame) > _HEADER.size:
+            _, kind_byte, frame_number = _HEADER.unpack_from(self._partial_frame)
+            if (kind_byte & ~_MORE, frame_number) == (Kind.VALUE, number):
+                size += len(self._partial_frame) - _HEADER.size
+        return size
 
     def feed(self, data: bytes) -> Iterator[Message]:
         """Consume received bytes and yield the messages that they complete.
@@ -110,6 +133,8 @@ class FrameReader:
             if more or body:
                 raise FrameError(f"a {kind.name} frame must not have a body")
             return Message(kind, number)
+        if kind is Kind.VALUE:
+            self.response_bytes += len(body)
         if more and not body:
             raise FrameError("the fragment is empty")
         if not more and key not in self._fragments:
@@ -153,6 +178,11 @@ class FrameWriter:
         self._buffered_bytes = 0
         self._oldest_first_turns = itertools.cycle((False, False, False, True))
 
+    @property
+    def queued_bytes(self) -> int:
+        """The size of the queued data, with one header for each message."""
+        return self._buffered_bytes + _HEADER.size * self._message_count
+
     def put(self, message: Message, lane: str = "") -> bool:
         """Queue a message, and return False if the queue is full.
 
@@ -174,29 +204,53 @@ class FrameWriter:
         heapq.heappush(self._queue, (len(message.body), arrival, message, lane))
         return True
 
-    def take(self) -> bytes:
+    def withdraw(self, kind: Kind, number: int, *, truncate: bool) -> bool:
+        """Remove a message that has no lane, and return whether it was removed.
+
+        If some of its fragments have been taken, it is removed only with ``truncate``. An empty last fragment then
+        takes its place, so that the receiver frees its buffer. The receiver cannot tell that the message is incomplete.
+        """
+        entry = next((entry for entry in self._queue if (entry[2].kind, entry[2].number) == (kind, number)), None)
+        if entry is None:
+            return False
+        remaining, _, message, _ = entry
+        has_started = remaining < len(message.body)
+        if has_started and not truncate:
+            return False
+        self._queue.remove(entry)
+        heapq.heapify(self._queue)
+        self._buffered_bytes -= remaining
+        self._message_count -= 1
+        if has_started:
+            self.put(Message(kind, number))
+        return True
+
+    def take(self, size: int = MAX_FRAGMENT_BYTES, *, finished: list[Message] | None = None) -> bytes:
         """Dequeue and return the next frames to send, or empty bytes if nothing is queued.
 
-        Small messages are batched, up to about the size of one full frame.
+        Long messages are split into fragments of ``size``, and small ones are batched up to about that size. Each
+        message whose last frame is returned is appended to ``finished``.
         """
         if not self._queue:
             return b""
         frames = bytearray()
+        finished = [] if finished is None else finished
         if next(self._oldest_first_turns):
             oldest = min(self._queue, key=lambda entry: entry[1])
             self._queue.remove(oldest)
             heapq.heapify(self._queue)
-            frames += self._next_frame(*oldest)
-        while self._queue and len(frames) < MAX_FRAGMENT_BYTES:
-            if frames and len(frames) + min(self._queue[0][0], MAX_FRAGMENT_BYTES) > MAX_FRAGMENT_BYTES:
+            frames += self._next_frame(oldest, size, finished)
+        while self._queue and len(frames) < size:
+            if frames and len(frames) + min(self._queue[0][0], size) > size:
                 break
-            frames += self._next_frame(*heapq.heappop(self._queue))
+            frames += self._next_frame(heapq.heappop(self._queue), size, finished)
         return bytes(frames)
 
-    def _next_frame(self, remaining: int, arrival: int, message: Message, lane: str) -> bytes:
+    def _next_frame(self, entry: tuple[int, int, Message, str], size: int, finished: list[Message]) -> bytes:
         """Return the next frame of a message that was popped from the heap, and requeue the rest of the message."""
+        remaining, arrival, message, lane = entry
         start = len(message.body) - remaining
-        fragment = message.body[start : start + MAX_FRAGMENT_BYTES]
+        fragment = message.body[start : start + size]
         remaining -= len(fragment)
         self._buffered_bytes -= len(fragment)
         if remaining:
@@ -204,6 +258,7 @@ class FrameWriter:
         else:
             self._message_count -= 1
             self._advance_lane(lane)
+            finished.append(message)
         return _HEADER.pack(len(fragment), message.kind | (_MORE if remaining else 0), message.number) + fragment
 
     def _advance_lane(self, lane: str) -> None:
@@ -216,6 +271,11 @@ class FrameWriter:
             heapq.heappush(self._queue, (len(message.body), arrival, message, lane))
         else:
             self._lane_backlogs.pop(lane, None)
+
+
+def encode_frame(message: Message) -> bytes:
+    """Return the only frame of a message that needs no fragmentation."""
+    return _HEADER.pack(len(message.body), message.kind, message.number) + message.body
 
 
 def encode_request(protocol: str, payload: bytes) -> bytes:

@@ -324,6 +324,7 @@ COUNTERS = (
     "duplicates",  # messages that had already been received
     "dropped_outbound",  # published messages dropped because the gossipsub queue was full or the network stopped
     "dropped_gossip",  # messages dropped because the send queue for a peer was full
+    "dropped_repeats",  # messages not sent to a peer, because an identical one was still on its way there
     "dropped_inbound",  # messages dropped because a subscriber's queue was full
     "malformed",  # frames and messages that do not parse, are too large or have an invalid signature
     "handler_errors",  # unexpected exceptions in a subscriber or a request handler
@@ -339,6 +340,8 @@ COUNTERS = (
     "requests_timed_out",
     "requests_served",
     "requests_refused",  # incoming requests rejected as busy
+    "sent_bytes",  # frames written to TLS streams and libp2p's request streams
+    "received_bytes",
     "host_failures",  # failures of the libp2p host, such as a crash followed by a restart
 )
 

@@ -2,7 +2,7 @@
 
 Everything here runs on the asyncio event loop. Gossip is best effort. A message is never delivered twice, but it may be
 lost or reordered, so a caller that needs reliability must request the missing data. A request either returns a response
-or raises an error within its timeout.
+or raises an error, at the latest when it has made no progress for its timeout.
 
 Unless ``Network.restrict`` closes the network, any peer that is not banned may connect. Even in a closed network, a
 connection implies no trust: receivers verify the content of each message, for example by its signatures or its hash.
@@ -140,6 +140,27 @@ class Limits:
     unknown_peers: int = 200
 
 
+@dataclass(frozen=True, kw_only=True)
+class Link:
+    """The current state of the connection to one peer. The counts start again with each connection."""
+
+    connection: int
+    """A number that no other connection of this network has. If it changes, messages may have been lost."""
+    round_trip_ms: int | None = None
+    """The time that the peer took to answer a recent ping, including queues. None until the first answer."""
+    silent_ms: int = 0
+    """The time since the peer's last bytes arrived."""
+    sent_bytes: int = 0
+    """The bytes that this node has queued for the peer, including ``undelivered_bytes``."""
+    undelivered_bytes: int = 0
+    """The bytes that are still in this node's queues and socket, or on their way."""
+    received_bytes: int = 0
+    is_receiving: bool = False
+    """Whether a message from the peer has arrived in part."""
+    dropped_messages: int = 0
+    """The gossip messages for this peer that were dropped because its queue was full."""
+
+
 class Network(Protocol):
     """A node's connection to its peers.
 
@@ -164,7 +185,8 @@ class Network(Protocol):
     async def publish(self, topic: str, payload: bytes) -> None:
         """Gossip a message to the subscribers of a topic.
 
-        Raise TooLarge if the payload exceeds the limit. A dropped message only increments a counter.
+        Raise TooLarge if the payload exceeds the limit. A dropped message only increments a counter. A peer does not
+        get the message if an identical one is still on its way to that peer.
         """
 
     def send(self, peer_id: str, topic: str, payload: bytes) -> bool:
@@ -184,7 +206,11 @@ class Network(Protocol):
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
         """Send a request to a connected peer and return its response.
 
-        ``timeout`` is in seconds. Raise PeerUnavailable, TimedOut, TooLarge, Busy or RequestFailed on failure.
+        ``timeout`` limits silence, not the whole transfer: it is the time in seconds, on top of the link's round trip,
+        for which the request may make no progress. A peer that sends 1 kB a second can therefore take hours for the
+        largest response. A caller that waits for several peers, or knows a better one, must also set its own limit.
+
+        Raise PeerUnavailable, TimedOut, TooLarge, Busy or RequestFailed on failure.
         """
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
@@ -213,6 +239,9 @@ class Network(Protocol):
 
     def connected(self) -> tuple[str, ...]:
         """Return the sorted ids of the peers that have an open connection."""
+
+    def links(self) -> Mapping[str, Link]:
+        """Return the state of each open connection, by peer id."""
 
     def unresolved(self) -> tuple[str, ...]:
         """Return the sorted host names of disconnected peers whose DNS lookup timed out or failed temporarily."""

@@ -35,6 +35,8 @@ MAX_PROVIDER_ADDRESSES = 2
 """The maximum number of addresses of one provider that are accepted from one peer."""
 _FANOUT = 20  # the maximum number of peers that receive a query or a value
 _QUERY_TIMEOUT_SECONDS = 5.0
+# A lookup waits for all peers, so one that keeps sending slowly may take only this many times the timeout.
+_MAX_TIMEOUTS_PER_QUERY = 6
 _MAX_RESPONSE_BYTES = 2 * 1024 * 1024
 # Limit on each response to a query that we forward for a peer. It fits the largest head (latest block) message.
 _MAX_FORWARDED_RESPONSE_BYTES = 132 * 1024
@@ -195,9 +197,10 @@ class Lookup:
 
         async def request(peer_id: str) -> bytes | None:
             try:
-                return (await self._network.request(peer_id, protocol_id, payload, timeout=timeout))[:max_bytes]
-            except AgentWorldError as error:
-                logger.debug("the request to %s for %s failed: %s", peer_id, protocol_id, error)
+                async with asyncio.timeout(_MAX_TIMEOUTS_PER_QUERY * timeout):
+                    return (await self._network.request(peer_id, protocol_id, payload, timeout=timeout))[:max_bytes]
+            except (AgentWorldError, TimeoutError) as error:
+                logger.debug("the request to %s for %s failed: %r", peer_id, protocol_id, error)
                 return None
 
         peers = [peer_id for peer_id in self._network.streams if peer_id != requester]

@@ -21,11 +21,11 @@ and counted, and the peer that relayed it stays connected.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 import logging
 import socket
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Hashable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from agentworld_client.util.extras import libp2p_notice
@@ -36,7 +36,15 @@ from agentworld_core.ids import check_peer_id, peer_id_of
 from agentworld_core.peer_admission import PeerAdmission
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network.dialer import Dial, Dialer, is_local, keeps_first_connection, start_background_task
+from agentworld_node.network.dialer import (
+    CONNECT_TIMEOUT_SECONDS,
+    SETUP_TIMEOUT_SECONDS,
+    Dial,
+    Dialer,
+    is_local,
+    keeps_first_connection,
+    start_background_task,
+)
 from agentworld_node.network.envelopes import EnvelopeCodec
 from agentworld_node.network.frames import FrameError, Kind, Message, encode_request, parse_request
 from agentworld_node.network.gate import Gate, parse_proofs
@@ -53,6 +61,7 @@ from agentworld_node.network.handshake import (
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
+    Link,
     Peer,
     PeerRefused,
     PeerUnavailable,
@@ -63,7 +72,8 @@ from agentworld_node.network.interface import (
     refused_by_peers_error,
 )
 from agentworld_node.network.lookup import Lookup
-from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_TIMEOUT_SECONDS, Stream
+from agentworld_node.network.pacing import PacedSocket
+from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_AFTER_SECONDS, Stream
 from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
@@ -71,14 +81,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_HANDSHAKE_TIMEOUT_SECONDS = 5.0
+_HANDSHAKE_TIMEOUT_SECONDS = SETUP_TIMEOUT_SECONDS
 # Limit on inbound connections that are still in their handshake. A further connection evicts the oldest one.
 _MAX_HANDSHAKES = 256
 _MAX_HANDSHAKES_PER_HOST = 32  # keeps one host that opens idle connections from locking out all others
 _MAX_NAME_LIST_BYTES = 16 * 1024
 _MAX_NEIGHBORS = 250
-# Limit on the unsent data in a socket. With a larger buffer, a long response would delay the votes queued behind it.
-_MAX_UNSENT_BYTES = 128 * 1024
 
 
 @dataclass(frozen=True)
@@ -108,6 +116,7 @@ class TlsStream(Stream):
         )
         self.is_outbound = expected_peer_id is not None
         self.host = ""
+        self.created_at = time.monotonic()
         self.opened_at = 0.0
         self.topics: frozenset[str] = frozenset()
         self.neighbors: frozenset[str] = frozenset()
@@ -123,11 +132,12 @@ class TlsStream(Stream):
         self._supports_admission = False
         self._awaits_proofs = False
         self._handshake: Handshake
+        self._socket: PacedSocket | None = None
+        self._is_paced = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        ssl_object, tcp_socket = transport.get_extra_info("ssl_object"), transport.get_extra_info("socket")
-        address = transport.get_extra_info("peername")
+        ssl_object, address = transport.get_extra_info("ssl_object"), transport.get_extra_info("peername")
         protocol = None if self._transport is None else ssl_object.selected_alpn_protocol()
         if self._transport is None or address is None or protocol not in (ALPN, ALPN_WITH_ADMISSION):
             self.close()
@@ -136,14 +146,7 @@ class TlsStream(Stream):
         if self._supports_admission:
             self.accepted_kinds = (Kind.TOPICS, Kind.PROOFS, *([Kind.REFUSED] if self.is_outbound else []))
         self.host = address[0]
-        self._transport.set_write_buffer_limits(_MAX_UNSENT_BYTES)
-        for name, value in (
-            ("TCP_USER_TIMEOUT", int(PING_TIMEOUT_SECONDS * 1000)),
-            ("TCP_NOTSENT_LOWAT", _MAX_UNSENT_BYTES),
-        ):
-            # These options are only optimizations, and not every platform has them.
-            with contextlib.suppress(AttributeError, OSError):
-                tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        self._socket = PacedSocket(transport.get_extra_info("socket"), on_writable=self.flush)
         certificate = ssl_object.getpeercert(binary_form=True) if self.is_outbound else self._network.certificate
         self._handshake = Handshake(
             self._network.identity, certificate=certificate, expected_peer_id=self._expected_peer_id
@@ -205,6 +208,24 @@ class TlsStream(Stream):
         else:
             super().handle_message(message)
 
+    def check_liveness(self, *, ping_after_seconds: float = PING_AFTER_SECONDS) -> None:
+        super().check_liveness(ping_after_seconds=ping_after_seconds)
+        if self._socket is not None:
+            self._socket.set_silence_limit(self._ping_timeout_seconds())
+
+    def _writable_bytes(self) -> int:
+        default = self._default_write_bytes()
+        if self._socket is None or not self._is_paced:
+            return default
+        return self._socket.writable_bytes(default=default)
+
+    def _bytes_in_transport(self) -> int:
+        return super()._bytes_in_transport() + (0 if self._socket is None else self._socket.unacknowledged_bytes())
+
+    def send_to_topic(self, kind: Kind, topic: str, body: bytes, *, identity: Hashable) -> bool:
+        """Queue a gossip message in its topic's lane, and return False if the send queue is full."""
+        return self.send_gossip(kind, body, lane=topic, is_urgent=_is_consensus(topic), identity=(topic, identity))
+
     def is_admitted(self) -> bool:
         """Return whether the network's current rule admits the peer, with the proofs that it has presented so far."""
         return self._network.gate.admission.admits(self.peer_id, self.proofs)
@@ -228,6 +249,8 @@ class TlsStream(Stream):
             self.setup_done.set()
             self.accepted_kinds = frozenset(Kind) - {Kind.REFUSED}
             self._network.stream_opened(self)
+            # Pace only from now on. If a frame of the setup had to wait, later frames could overtake it.
+            self._is_paced = True
         else:
             self._refuse()
 
@@ -247,13 +270,21 @@ class TlsStream(Stream):
         """Send the peer a list of this node's topics, connected peers (Kind.NEIGHBORS) or proofs."""
         # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
         # the stream, because the peer would otherwise keep a stale list.
-        if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
+        if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name, is_urgent=True):
             self.abort("the peer is not reading from the stream")
 
     def close(self) -> None:
+        paced, self._socket = self._socket, None
+        if paced is not None:
+            paced.close()
         super().close()
         self.setup_done.set()
         self._network.stream_closed(self)
+
+
+@functools.lru_cache(maxsize=256)
+def _is_consensus(topic: str) -> bool:
+    return topic.split(".", 2)[-1].startswith("consensus.")
 
 
 def parse_name_list(body: bytes) -> frozenset[str]:
@@ -345,10 +376,10 @@ class TlsNetwork:
             return
         if self._reaches_all_directly():
             # All peers get the message directly from this node, so it is not relayed and needs no signature.
-            self._broadcast(Kind.GOSSIP, topic, encode_request(topic, payload), self.streams.values())
+            self._broadcast(Kind.GOSSIP, topic, encode_request(topic, payload), self.streams.values(), hash(payload))
         else:
             message = self.envelopes.seal(topic, payload)
-            self._broadcast(Kind.SIGNED, topic, message, self.streams.values())
+            self._broadcast(Kind.SIGNED, topic, message, self.streams.values(), (self.peer_id, hash(payload)))
             if self.libp2p is not None and not self.libp2p.forward(message, sender=self.peer_id):
                 self.counts.add("dropped_outbound")
                 return
@@ -366,7 +397,7 @@ class TlsNetwork:
         stream = self.streams.get(peer_id) if self._reaches_all_directly() else None
         if stream is None or topic not in stream.topics or len(payload) > self.limits.publish_bytes:
             return False
-        if not stream.send_gossip(Kind.GOSSIP, encode_request(topic, payload), lane=topic):
+        if not stream.send_to_topic(Kind.GOSSIP, topic, encode_request(topic, payload), identity=hash(payload)):
             return False
         self.counts.add("published")
         self.counts.add("published_directly")
@@ -394,8 +425,7 @@ class TlsNetwork:
         try:
             if stream is None:
                 raise PeerUnavailable(f"{check_peer_id(peer_id)} is not connected")
-            async with asyncio.timeout(timeout):
-                return (await stream.request(protocol, payload)).value()
+            return (await stream.request(protocol, payload, timeout=timeout)).value()
         except TimeoutError:
             self.counts.add("requests_timed_out")
             raise TimedOut(f"{peer_id} did not respond within {timeout:g} s") from None
@@ -439,6 +469,10 @@ class TlsNetwork:
     def connected(self) -> tuple[str, ...]:
         return self._connected
 
+    def links(self) -> Mapping[str, Link]:
+        streams: dict[str, Stream] = {**(self.libp2p.streams if self.libp2p else {}), **self.streams}
+        return {peer_id: stream.link() for peer_id, stream in streams.items()}
+
     def unresolved(self) -> tuple[str, ...]:
         return self._dialer.unresolved()
 
@@ -470,16 +504,22 @@ class TlsNetwork:
                 for stream in self.streams.values()
                 if stream.peer_id not in reached and source not in stream.neighbors
             ]
-            self._broadcast(Kind.SIGNED, envelope.topic, data, targets)
+            if targets:
+                self._broadcast(Kind.SIGNED, envelope.topic, data, targets, (envelope.author, hash(envelope.payload)))
             if self.libp2p is not None and not self.libp2p.forward(data, sender=sender):
                 self.counts.add("dropped_gossip")
 
         self.inbox.offer(envelope.topic, envelope.author, envelope.payload, relay)
 
-    def _broadcast(self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream]) -> None:
-        """Queue a gossip message on each of the streams whose peer subscribes to the topic."""
+    def _broadcast(
+        self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream], identity: Hashable
+    ) -> None:
+        """Queue a gossip message on each of the streams whose peer subscribes to the topic.
+
+        ``identity`` is equal for the repetitions of a message, although each has an envelope of its own.
+        """
         for stream in streams:
-            if topic in stream.topics and not stream.send_gossip(kind, body, lane=topic):
+            if topic in stream.topics and not stream.send_to_topic(kind, topic, body, identity=identity):
                 self.counts.add("dropped_gossip")
 
     # Connection management for both transports
@@ -615,7 +655,7 @@ class TlsNetwork:
         is_redundant = existing is not None and keeps_first_connection(
             self.peer_id,
             peer_id,
-            age=stream.opened_at - existing.opened_at,
+            age=stream.created_at - existing.opened_at,  # on a slow link, the setup alone takes many seconds
             first_is_outbound=existing.is_outbound,
             second_is_outbound=stream.is_outbound,
         )
@@ -628,6 +668,7 @@ class TlsNetwork:
         stream.flush()  # the topics must arrive first, and a shorter message would overtake them in the queue
         stream.send_names(Kind.NEIGHBORS, self._neighbors)
         stream.send_proofs()  # the internal key may have been replaced during the setup
+        stream.ping()
         if existing is not None:
             self.counts.add("connections_closed")
             existing.abort("the peer has opened a newer stream")
@@ -645,9 +686,11 @@ class TlsNetwork:
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
         """Open a TLS stream to an address and return the authenticated peer id."""
         stream, loop = TlsStream(self, expected_peer_id=peer_id), asyncio.get_running_loop()
+        connection = await _connect(ip, port)
         # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
         await _await_setup(
-            stream, loop.create_connection(lambda: stream, ip, port, ssl=client_context(), server_hostname=host_name)
+            stream,
+            loop.create_connection(lambda: stream, sock=connection, ssl=client_context(), server_hostname=host_name),
         )
         return stream.peer_id
 
@@ -688,6 +731,19 @@ class TlsNetwork:
                     self.libp2p.accept(socket.socket(fileno=connection.detach()))
         except (AgentWorldError, OSError) as error:
             logger.debug("failed to set up an inbound connection: %r", error)
+
+
+async def _connect(ip: str, port: int) -> socket.socket:
+    """Open a TCP connection. Raise OSError if it fails or the address does not answer."""
+    connection = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, proto=socket.IPPROTO_TCP)
+    try:
+        connection.setblocking(False)
+        async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
+            await asyncio.get_running_loop().sock_connect(connection, (ip, port))
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:

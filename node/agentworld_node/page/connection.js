@@ -7,7 +7,7 @@ import { invalidateDetails } from "./choosing.js";
 import { description } from "./client.js";
 import { trustGenesis } from "./details.js";
 import { $, formatTime } from "./dom.js";
-import { fetchScene, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
+import { completeScene, fetchState, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
 import { followAsPlayer, showWaiting } from "./playermode.js";
 import { refreshPeople } from "./playing.js";
 import { credentials, get, getPlayerWorld, session, sessionEvents } from "./session.js";
@@ -37,7 +37,8 @@ export async function connect() {
       stream = new AbortController();
       return await followAsPlayer(world, stream.signal, connect);
     }
-    const status = await get("v1/status");
+    const [status, governance, state] = await Promise.all([get("v1/status"), loadGovernanceKeys(), fetchState(null)]);
+    if (attempt !== currentAttempt) return;
     const couldAct = view.canAct;
     view.canAct = canActOn(status);
     if (genesis !== status.genesis_hash) {
@@ -57,10 +58,9 @@ export async function connect() {
       // If the refresh fails, the poll for mail repeats it, because `people` is null.
       await Object.assign(view.me, { people: null }).refresh();
     }
-    await loadGovernanceKeys();
-    const liveScene = await fetchScene(null);
-    // Fetch the description after the scene, so that any later module change marks the scene as outdated.
-    const worldDescription = await description(credentials);
+    // Fetch the description after the state, so that any later module change marks the scene as outdated.
+    const loading = [completeScene({ ...state, governance }), description(credentials)];
+    const [liveScene, worldDescription] = await Promise.all(loading);
     if (attempt !== currentAttempt) return;
     const moduleHashes = (source) => Object.values(source?.modules ?? {}).map((module) => module.wasm_hash).join();
     const showsActions = view.selection.acting && view.me.id && !view.selection.joining;
@@ -69,6 +69,7 @@ export async function connect() {
     view.description = worldDescription;
     view.live = liveScene;
     loadHistory(view.live);
+    scheduleDraw(); // on a slow link, the state appears before the health indicator
     await showHealth();
     draw();
     if (attempt !== currentAttempt) return;
@@ -95,7 +96,8 @@ function onBlock(block) {
 async function showHealth() {
   if (document.hidden || session.isPlayer !== false) return;
   try {
-    const [status, consensus] = await Promise.all([get("v1/status"), get("v1/consensus")]);
+    const requests = ["v1/status", "v1/consensus"].map((path) => get(path, undefined, showDisconnected));
+    const [status, consensus] = await Promise.all(requests);
     if (view.live && view.canAct !== canActOn(status)) connect(); // the user's role has been changed
     view.validators = consensus.validators;
     // If this fails, the next poll reports the error.

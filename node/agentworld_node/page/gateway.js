@@ -2,7 +2,7 @@
 
 import { inWords } from "./client.js";
 import { get, send } from "./session.js";
-import { readServerSentEvents } from "./transport.js";
+import { readServerSentEvents, withDeadline } from "./transport.js";
 import { MAX_TABLE_ROWS, Scene } from "./world.js";
 
 export const HISTORY_BLOCKS = 255; // a scene shows the events of this many earlier blocks
@@ -10,6 +10,19 @@ const SCENE_PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/"
 // Limits on the module tables that a scene loads. Each response is at most 1 MiB.
 const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48];
 const MAX_EPOCHS = 64; // how many membership directories are searched for governance keys
+const STREAM_SILENCE_MS = 60_000; // the gateway sends a keep-alive every 15 s
+const PARALLEL_REQUESTS = 5; // a gateway allows each client eight concurrent queries of past states
+
+/** Return the results of an asynchronous function for all items, in order. It runs for several items at once. */
+async function mapConcurrently(items, load) {
+  const results = [];
+  const remaining = items.entries();
+  const work = async () => {
+    for (const [index, item] of remaining) results[index] = await load(item);
+  };
+  await Promise.all(Array.from({ length: PARALLEL_REQUESTS }, work));
+  return results;
+}
 
 /** Fetch the blocks with their events from height `from` to height `to`, inclusive. */
 export async function fetchBlocks(from, to, signal) {
@@ -46,10 +59,11 @@ let governance = [];
 
 /** Load the current and previous governance keys. Agents with these keys are helpers, which the page hides. */
 export async function loadGovernanceKeys() {
-  const directories = [await get("v1/directories/latest")];
-  while (directories.at(-1).epoch > 1 && directories.length < MAX_EPOCHS)
-    directories.push(await get(`v1/directories/${directories.at(-1).epoch - 1}`));
+  const latest = await get("v1/directories/latest");
+  const epochs = Array.from({ length: Math.min(latest.epoch, MAX_EPOCHS) - 1 }, (_, index) => latest.epoch - 1 - index);
+  const directories = [latest, ...(await mapConcurrently(epochs, (epoch) => get(`v1/directories/${epoch}`)))];
   governance = [...new Set(directories.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
+  return governance;
 }
 
 /** Fetch the state entries for several key prefixes, all at the same height. */
@@ -72,22 +86,22 @@ export async function fetchState(requestedHeight, signal) {
     .map((entry) => [entry.key.slice(5), entry.value.count]);
   const mapsFirst = (name) => (name.endsWith("/map") ? 0 : 1);
   tables.sort(([a, countA], [b, countB]) => mapsFirst(a) - mapsFirst(b) || countA - countB);
-  const unread = [];
   const budget = { requestsLeft: MAX_ROW_REQUESTS };
   let totalRows = 0;
-  for (const [index, [name, count]] of tables.entries()) {
-    totalRows += count;
-    const fits = index < MAX_TABLES && totalRows <= MAX_TABLE_ROWS;
-    const rows = fits && (await fetchEntries(`row/${name}/`, height, signal, undefined, budget)).entries;
-    if (rows) entries = entries.concat(rows);
-    else unread.push(name);
-  }
+  const fitting = tables.slice(0, MAX_TABLES).filter(([, count]) => (totalRows += count) <= MAX_TABLE_ROWS);
+  const loaded = await mapConcurrently(fitting, ([name]) =>
+    fetchEntries(`row/${name}/`, height, signal, undefined, budget),
+  );
+  entries = entries.concat(...loaded.map((table) => table.entries ?? []));
+  const unread = tables.filter((_, index) => !loaded[index]?.entries).map(([name]) => name);
   return { height, entries, governance, unread };
 }
 
 /** Fetch the scene at a height (null for the latest), including the events of that block. */
-export async function fetchScene(requestedHeight, signal) {
-  const { height, entries, ...options } = await fetchState(requestedHeight, signal);
+export const fetchScene = async (height, signal) => completeScene(await fetchState(height, signal), signal);
+
+/** Build the scene for a result of `fetchState`, and fetch the events of its block. */
+export async function completeScene({ height, entries, ...options }, signal) {
   const scene = new Scene(height, entries, options);
   for (const block of height ? await fetchBlocks(height, height, signal) : []) scene.add(block);
   return scene;
@@ -118,23 +132,26 @@ export async function backfillHistory(scene, signal) {
 }
 
 /**
- * Stream blocks to `onBlock`, starting at height `from`, until the stream ends or `signal` aborts it.
+ * Stream blocks to `onBlock`, starting at height `from`, until the stream ends, falls silent or is aborted.
  *
  * `onProblem` gets the text of an error that the gateway reports. EventSource is not used, because it cannot send the
  * token.
  */
 export async function followBlocks(from, onBlock, onProblem, signal) {
-  for await (const { event, data } of readEventStream(`v1/events?from=${from}`, signal)) {
-    if (signal.aborted) return;
-    if (event === "block") onBlock(data);
-    // The prompt for a token reports a revocation.
-    else if (event === "problem" && data.error.code !== "unauthenticated") onProblem(inWords(data.error));
-  }
+  await withDeadline(STREAM_SILENCE_MS, signal, async (deadline, onBytes) => {
+    const onChunk = () => onBytes(Infinity); // a quiet world sends little, so a stream has no lowest rate
+    for await (const { event, data } of readEventStream(`v1/events?from=${from}`, deadline, onChunk)) {
+      if (signal.aborted) return;
+      if (event === "block") onBlock(data);
+      // The prompt for a token reports a revocation.
+      else if (event === "problem" && data.error.code !== "unauthenticated") onProblem(inWords(data.error));
+    }
+  });
 }
 
-async function* readEventStream(path, signal) {
+async function* readEventStream(path, signal, onChunk) {
   try {
-    yield* readServerSentEvents((await send(path, "text/event-stream", signal)).body, () => {});
+    yield* readServerSentEvents((await send(path, "text/event-stream", signal)).body, onChunk);
   } catch {
     // A broken stream just ends. The caller then reconnects, which reports the cause if it persists.
   }

@@ -4,10 +4,10 @@
 // Node.js. `Agent` exposes its functions as methods.
 
 import { GatewayError } from "./errors.js";
-import { request, sleep, withDeadline } from "./transport.js";
-import { encode, fromJson, hex, requireEd25519, utf8 } from "./wire.js";
+import { readJson, request, sleep, withDeadline } from "./transport.js";
+import { encode, hex, requireEd25519, utf8 } from "./wire.js";
 
-const READ_TIMEOUT_MS = 30_000; // in addition to the time for which a request asks the gateway to wait
+const READ_TIMEOUT_MS = 30_000; // of silence, in addition to the time for which a request asks the gateway to wait
 const EVENT_WAIT_SECONDS = 20;
 const EVENT_RETRY_DELAY_MS = 1000;
 const ROW_PAGE_SIZE = 256;
@@ -19,7 +19,7 @@ const MAX_KEY_CHANGES = 16; // during one read
  * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  * @typedef {{
  *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
- *   now_ms: number, paused: boolean, description: any, agent_id?: string,
+ *   now_ms: number, paused: boolean, description: any, agent_id?: string, stalled?: boolean,
  * }} PlayerWorld
  */
 
@@ -57,9 +57,9 @@ const toQueryTexts = (query) =>
 export function readPlayerRoute(gateway, route, query, { signal, ...options }) {
   const search = `${new URLSearchParams(toQueryTexts(query))}`;
   const address = `${gateway}v1/player/${route}${search && "?"}${search}`;
-  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline) => {
+  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline, onBytes) => {
     const response = await request(address, "application/json", { ...options, signal: deadline });
-    return fromJson(await response.text());
+    return readJson(response, onBytes);
   });
 }
 

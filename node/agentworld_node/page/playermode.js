@@ -54,7 +54,9 @@ export async function followAsPlayer(firstResponse, signal, reconnect) {
     draw();
     await sleep(UPDATE_INTERVAL_MS);
     const query = `?after=${world.height}&wait_s=${hasMoreEvents ? 0 : POLL_WAIT_SECONDS}`;
-    response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline) => getPlayerWorld(query, deadline, showWaiting));
+    response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline, onBytes) =>
+      getPlayerWorld(query, deadline, showWaiting, onBytes),
+    );
   }
 }
 
@@ -226,6 +228,12 @@ export function showWaiting({ message }) {
 }
 
 function showStatus() {
+  if (world.stalled) {
+    $("state").className = "bad";
+    $("state").textContent = "Stalled";
+    $("more").textContent = "Too few validators are reachable. The world accepts no actions until they are back.";
+    return;
+  }
   $("state").className = world.paused ? "unknown" : "";
   $("state").textContent = world.paused ? "Paused" : "Connected";
   $("more").textContent = world.height ? `Block ${formatNumber(world.height)}` : "No blocks yet";

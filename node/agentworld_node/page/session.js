@@ -7,7 +7,7 @@
 import { AccessDenied, fromJson } from "./client.js";
 import { resolveToken, splitTokenLink, unescapeToken } from "./credentials.js";
 import { forgetTicket, onTicketChange, storedTicket, storeTicket } from "./tickets.js";
-import { request } from "./transport.js";
+import { readJson, request } from "./transport.js";
 
 // A reverse proxy can serve several worlds under one origin.
 const STORAGE_KEY = `agent-world token ${location.pathname}`;
@@ -115,13 +115,14 @@ export async function send(path, accept, signal, onRetry) {
 }
 
 /** Send a GET request with the token, and return the parsed JSON. */
-export const get = async (path, signal) => fromJson(await (await send(path, "application/json", signal)).text());
+export const get = async (path, signal, onRetry) =>
+  fromJson(await (await send(path, "application/json", signal, onRetry)).text());
 
 /** Fetch /v1/player/world, and learn from it which agent the token names. `onRetry` gets each temporary error. */
-export async function getPlayerWorld(query, signal, onRetry) {
+export async function getPlayerWorld(query, signal, onRetry, onBytes) {
   const token = currentToken();
-  const world = fromJson(await (await send(`v1/player/world${query}`, "application/json", signal, onRetry)).text());
-  if (token !== currentToken()) return getPlayerWorld("", signal, onRetry);
+  const world = await readJson(await send(`v1/player/world${query}`, "application/json", signal, onRetry), onBytes);
+  if (token !== currentToken()) return getPlayerWorld("", signal, onRetry, onBytes);
   const agentId = world.agent_id ?? "";
   if (agentId && tabToken() && storeTicket(agentId, token)) storeToken("");
   if (session.agentId !== null && session.agentId !== agentId) await reload();
@@ -156,7 +157,7 @@ async function readRole(headers) {
 export async function checkToken(token) {
   const signal = AbortSignal.timeout(SIGN_IN_TIMEOUT_MS);
   const response = await request("v1/player/world", "application/json", { token, signal });
-  await response.text();
+  await response.body.cancel(); // it holds the world's description, which can be large
   return response.headers.get(PERMISSION_HEADER) !== "look";
 }
 
@@ -198,6 +199,8 @@ function takeTokenFromLink() {
 
 takeTokenFromLink();
 addEventListener("hashchange", takeTokenFromLink);
+// The Back button can restore a page as it was left, although the user has signed out since.
+addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
 onTicketChange(() => {
   if (tabToken()) return;
   if (storedTicket()) useToken("", true);

@@ -5,7 +5,7 @@
 // errors of connections are therefore implemented once, in `request`. A later action opens a new socket.
 
 import { resolveToken, resolveTrust } from "./credentials.js";
-import { concernsCredentials, resolveTarget, sleep } from "./transport.js";
+import { concernsCredentials, MIN_BYTES_PER_TIMEOUT, resolveTarget, sleep } from "./transport.js";
 import { openWebSocket, supportsWebSocket } from "./websocket.js";
 import { decode } from "./wire.js";
 
@@ -22,7 +22,7 @@ const [FIRST_BACKOFF_MS, BACKOFF_FACTOR, MAX_BACKOFF_MS] = [1000, 4, 300_000];
 /** One connection. Once it is retired, it takes no new actions, and closes after the results that it still owes. */
 class ActionSocket {
   #closing = new AbortController();
-  #unanswered = new Map(); // action id -> { result, resolve }
+  #unanswered = new Map(); // action id -> { result, resolve, size }
   #isOpen = false;
   #isRetired = false;
   #openedAt = Date.now();
@@ -68,10 +68,10 @@ class ActionSocket {
   /** Send an action, and return a promise of its result, or of null if it must be repeated over HTTP. */
   send({ id, bytes }) {
     if (!this.#unanswered.has(id)) {
-      const entry = {};
+      const entry = { size: bytes.length };
       entry.result = new Promise((resolve) => (entry.resolve = resolve));
       this.#unanswered.set(id, entry);
-      if (this.#unanswered.size === 1) this.#closeAfter(RESULT_TIMEOUT_MS);
+      if (this.#unanswered.size === 1) this.#closeAfter(this.#resultTimeoutMs());
       this.#sendMessage(bytes);
     }
     return this.#unanswered.get(id).result;
@@ -103,12 +103,18 @@ class ActionSocket {
     if (!entry) return this.#close();
     this.#unanswered.delete(result.action_id);
     this.#answeredAt = Date.now();
-    this.#closeAfter(this.#unanswered.size ? RESULT_TIMEOUT_MS : MAX_IDLE_MS);
+    this.#closeAfter(this.#unanswered.size ? this.#resultTimeoutMs() : MAX_IDLE_MS);
     const { error } = result;
     const needsHttp = Boolean(error && (error.retry_after_ms || concernsCredentials(error)));
     entry.resolve(needsHttp ? sleep(error.retry_after_ms ?? 0).then(() => null) : result);
     // After a temporary refusal, the gateway refuses all later actions on this connection, so that none overtakes it.
     if (needsHttp || error?.retryable || this.#isRetired) this.retire();
+  }
+
+  /** Return how long the next result may take. The progress of an upload is not visible, so its size is allowed for. */
+  #resultTimeoutMs() {
+    const [oldest] = this.#unanswered.values();
+    return RESULT_TIMEOUT_MS * (1 + Math.floor(oldest.size / MIN_BYTES_PER_TIMEOUT));
   }
 
   /** Replace the connection's deadline. The timer keeps Node.js alive only while an action waits for its result. */

@@ -5,31 +5,59 @@ import { AccessDenied, GatewayError, inWords } from "./errors.js";
 import { fromJson } from "./wire.js";
 
 const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
+// A proxy's plain 404 may also mean a mistyped URL, so it gets about five seconds until a gateway has responded.
+const MAX_UNKNOWN_ROUTE_RETRIES = 6;
+const [FIRST_PROXY_DELAY_MS, MAX_PROXY_DELAY_MS] = [250, 1000];
+const PROXY_ERROR_STATUSES = [502, 503, 504];
+const NO_ROUTE_TEXT = "404 page not found"; // Traefik's response while a Service has no endpoint
+const MAX_KNOWN_GATEWAYS = 256;
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's token.
 const TOKEN_REASONS = [
   "insufficient_role", "internal_route", "player_role", "other_agent", "agent_banned", "claims_mismatch",
 ];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
+export const MIN_BYTES_PER_TIMEOUT = 32 * 1024; // a transfer that is slower than this counts as silent
 export const STILL_PENDING = "the action is still pending and may be committed later";
+
+const knownGateways = new Set(); // the base URLs at which a gateway has responded
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /**
- * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` milliseconds.
+ * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` of silence.
  *
- * AbortSignal.any would do the same, but Safari lacks it before 17.4.
+ * The second argument of `operation` is a function that it calls with the size of any data that arrives. Each
+ * MIN_BYTES_PER_TIMEOUT postpone the deadline by `ms`, but never beyond `ms` from now. AbortSignal.any is not used,
+ * because Safari lacks it before 17.4.
  */
 export async function withDeadline(ms, signal, operation) {
   signal?.throwIfAborted();
   const attempt = new AbortController();
   const forwardAbort = () => attempt.abort(signal.reason);
   signal?.addEventListener("abort", forwardAbort);
-  const timer = setTimeout(() => attempt.abort(new GatewayError("the gateway is not responding")), ms);
+  const expire = () => attempt.abort(new GatewayError("the gateway is not responding"));
+  let [timer, deadline] = [setTimeout(expire, ms), performance.now() + ms];
+  const onBytes = (count) => {
+    const remainingMs = Math.min(ms, deadline - performance.now() + (ms * count) / MIN_BYTES_PER_TIMEOUT);
+    clearTimeout(timer);
+    [timer, deadline] = [setTimeout(expire, Math.max(0, remainingMs)), performance.now() + remainingMs];
+  };
   try {
-    return await operation(attempt.signal);
+    return await operation(attempt.signal, onBytes);
   } finally {
     clearTimeout(timer);
     signal?.removeEventListener("abort", forwardAbort);
+  }
+}
+
+/** Return the parsed JSON body of a response. `onBytes` is called with the size of each chunk. */
+export async function readJson(response, onBytes) {
+  const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
+  for (let text = ""; ; ) {
+    const { done, value } = await reader.read();
+    text += decoder.decode(value, { stream: !done });
+    if (done) return fromJson(text);
+    onBytes?.(value.length);
   }
 }
 
@@ -57,8 +85,8 @@ export function resolveTarget(link, token) {
  * Send an HTTP request and return the successful response, or throw GatewayError.
  *
  * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
- * `onRetry` is called with each such error. A denied request is retried once, and only if the token has changed in the
- * meantime.
+ * So is the error page of a proxy that reaches no gateway. `onRetry` is called with each such error. A denied request
+ * is retried once, and only if the token has changed in the meantime.
  */
 export async function request(link, accept, { headers = {}, token: tokenOption, ca, onRetry, ...options } = {}) {
   const { url, token } = resolveTarget(link, tokenOption);
@@ -75,8 +103,14 @@ export async function request(link, accept, { headers = {}, token: tokenOption, 
       if (options.signal?.aborted || !error.retryable) throw error;
       return attempt();
     });
-    if (response.ok) return response;
-    const { error, status } = (await response.json().catch(() => null)) ?? {};
+    if (response.ok) {
+      if (knownGateways.size < MAX_KNOWN_GATEWAYS) knownGateways.add(baseOf(url));
+      return response;
+    }
+    const text = await response.text().catch(() => "");
+    const { error: gatewayError, status } = parseErrorBody(text);
+    const isForeign = !gatewayError?.message && status !== "pooled";
+    const error = isForeign ? describeForeignResponse(response.status, text, url, retries) : gatewayError;
     const denial = parseDenial(response.status, error, url);
     if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
     wasDenied = Boolean(denial);
@@ -84,12 +118,36 @@ export async function request(link, accept, { headers = {}, token: tokenOption, 
     const pendingMessage = status === "pooled" && STILL_PENDING;
     const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
     // A different message means that the gateway is making progress, and a paused world may stay paused for any length
-    // of time. Neither should use up the retries.
-    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
+    // of time. Neither should use up the retries. A proxy that alternates between its error pages shows no progress.
+    if (!isForeign && (message !== lastMessage || error?.code === "paused")) [lastMessage, retries] = [message, 0];
     if (!error?.retry_after_ms || retries >= MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
     onRetry?.(new GatewayError(message, error));
     await sleep(error.retry_after_ms);
   }
+}
+
+/** Return the address of the gateway that a URL of the API belongs to. */
+const baseOf = (url) => url.split("/v1/")[0];
+
+function parseErrorBody(text) {
+  try {
+    return JSON.parse(text) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+/** Return an error object like a gateway's for the response of a proxy or another server, or null if it is unclear. */
+function describeForeignResponse(httpStatus, text, url, retries) {
+  const remedy = "check the URL, and that a gateway is ready behind it (on Kubernetes: kubectl get aw)";
+  const retry = { remedy, retry_after_ms: Math.min(FIRST_PROXY_DELAY_MS * 2 ** retries, MAX_PROXY_DELAY_MS) };
+  if (PROXY_ERROR_STATUSES.includes(httpStatus))
+    return { message: `HTTP ${httpStatus}: a proxy got no response from a gateway`, ...retry };
+  if (httpStatus !== 404) return null;
+  const message = `HTTP 404 from ${new URL(url).origin}, which is not an agentworld gateway or has no route to one`;
+  const isKnown = knownGateways.has(baseOf(url));
+  if (text.trim() === NO_ROUTE_TEXT && (isKnown || retries < MAX_UNKNOWN_ROUTE_RETRIES)) return { message, ...retry };
+  return { message, remedy, retryable: isKnown };
 }
 
 /** Send one request and return its response, whatever the status. Throws GatewayError if there is none. */

@@ -19,13 +19,14 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.assign import KeyAssigner
-from agentworld_control.agent_keys.plan import Plan
+from agentworld_control.agent_keys.plan import KeyChange, Plan
 from agentworld_control.agent_keys.requests import build_request
 from agentworld_control.agent_keys.status import local_status
+from agentworld_control.proposals.serving import wait_for_gateways
 from agentworld_control.proposals.status import Blocked
 from agentworld_core.manifests.resources import AgentKey
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.ledger_step import as_served, run_on_ledger
+from agentworld_node.supervisor.ledger_step import gateway_heights, run_on_ledger
 from agentworld_node.supervisor.status import AgentKeyState, WorldState, build_agent_key_state
 from agentworld_node.supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
 
@@ -68,7 +69,7 @@ class AgentKeyKeeper:
     def with_agent_keys(self, world: WorldState) -> WorldState:
         """Add the statuses of the AgentKeys to the status of the world, which is settled only if they are too."""
         declared = self._declared()
-        states = tuple(as_served(self._current_state(resource), world) for resource in declared.agent_keys)
+        states = tuple(self._current_state(resource) for resource in declared.agent_keys)
         is_checked = self._checked is declared or not (states or self._states)
         are_settled = is_checked and all(state.phase in ("Active", "Waiting") for state in states)
         return dataclasses.replace(world, agent_keys=states, settled=world.settled and are_settled)
@@ -111,10 +112,14 @@ class AgentKeyKeeper:
         result = await run_on_ledger(step, world, world_dir=self._world_dir, declared=declared)
         is_finished = isinstance(result, Plan) and not result.actions
         statuses = {} if is_finished else dict(stored)
-        states = {}
+        states, now_ms = {}, unix_ms()
         for resource, request in zip(resources, requests, strict=True):
             outcome = result if isinstance(result, Blocked) else result.changes[request.agent_id]
-            status = local_status(outcome, request, previous=stored[resource.name], now_ms=unix_ms())
+            previous = stored[resource.name]
+            height = outcome.done_height if isinstance(outcome, KeyChange) else None
+            wait = wait_for_gateways(height, gateway_heights(world), previous=previous, now_ms=now_ms)
+            is_finished = is_finished and wait is None
+            status = local_status(outcome, request, previous=previous, now_ms=now_ms, wait=wait)
             statuses[resource.name] = status
             states[resource.name] = resource, build_agent_key_state(resource.name, request.agent_id, status=status)
         self._save(statuses)

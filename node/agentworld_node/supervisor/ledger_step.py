@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 from urllib.parse import urlsplit
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_control import conditions as reasons
+from agentworld_control.proposals.serving import GatewayHeights
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.endpoints import find_endpoint
-from agentworld_node.supervisor.status import RESPONSIVE_PHASES, AgentKeyState, ModuleState, WorldState
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, WorldState
 from agentworld_node.supervisor.world_dir import WorldDir
 
 _T = TypeVar("_T")
-_State = TypeVar("_State", ModuleState, AgentKeyState)
 
 
 async def run_on_ledger(
@@ -40,10 +39,7 @@ async def run_on_ledger(
         return Blocked(reasons.DEPLOYING, f"retrying after an error: {error}")
 
 
-def as_served(state: _State, world: WorldState) -> _State:
-    """Show an active change as progressing while a gateway would still check actions against the previous state."""
-    heights = [node.height for node in world.nodes if node.kind == "gateway" and node.phase in RESPONSIVE_PHASES]
-    if state.phase != "Active" or all(height >= state.since_height for height in heights):
-        return state
-    message = f"waiting for the gateways to reach height {state.since_height}"
-    return dataclasses.replace(state, phase="Progressing", reason=reasons.DEPLOYING, message=message)
+def gateway_heights(world: WorldState) -> GatewayHeights | None:
+    """Return the heights of the gateways that respond, or None if the world has no gateways."""
+    gateways = [node for node in world.nodes if node.kind == "gateway"]
+    return {node.name: node.height for node in gateways if node.phase in RESPONSIVE_PHASES} if gateways else None

@@ -15,26 +15,27 @@ import dataclasses
 import functools
 import logging
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import cast
 
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput, check_module_id, source_hash
-from agentworld_control.modules.checkpoint import revision_of
+from agentworld_control.modules.checkpoint import requests_rebuild, revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.observed import ObservedModules, find_undeclared, observe_modules
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import module_status
+from agentworld_control.modules.status import module_status, version_of_source
 from agentworld_control.observed import ObservedWorld
+from agentworld_control.proposals.serving import GatewayWait, wait_for_gateways
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import find_suspension
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.ledger_step import as_served, run_on_ledger
+from agentworld_node.supervisor.ledger_step import gateway_heights, run_on_ledger
 from agentworld_node.supervisor.manifests import LoadedManifest
 from agentworld_node.supervisor.module_store import ModuleStore
 from agentworld_node.supervisor.status import ModuleState, WorldState, build_module_state
@@ -51,7 +52,7 @@ class ModuleDeployer:
         self._store = ModuleStore(world_dir)
         self._declared = declared
         self._task: asyncio.Task[None] | None = None
-        # By module ID: the latest build with its source hash, and the latest status with its manifest, if it has one.
+        # By module ID: the latest build with its revision, and the latest status with its manifest, if it has one.
         self._builds: dict[str, tuple[str, BuiltModule | Blocked]] = {}
         self._states: dict[str, tuple[LoadedManifest | None, ModuleState]] = {}
         self._assigned: tuple[DesiredState, dict[str, LoadedManifest]] | None = None
@@ -86,7 +87,7 @@ class ModuleDeployer:
 
     def with_modules(self, world: WorldState) -> WorldState:
         """Add the statuses of the modules to the status of the world, which is settled only if they are too."""
-        modules = tuple(as_served(self._current_state(module_id), world) for module_id in self._module_ids())
+        modules = tuple(self._current_state(module_id) for module_id in self._module_ids())
         are_settled = all(module.phase in ("Active", "Waiting") for module in modules)
         return dataclasses.replace(
             world,
@@ -154,13 +155,14 @@ class ModuleDeployer:
 
     async def _reconcile(self, module_id: str, item: LoadedManifest | None, world: WorldState) -> None:
         if item is None:
-            outcome = await self._step(module_id, world)
-            if isinstance(outcome, Deployment) and outcome.is_done:
+            deactivate = functools.partial(deactivate_module, module_id=module_id)
+            outcome, wait = await self._step(module_id, world, step=deactivate)
+            if isinstance(outcome, Deployment) and outcome.is_done and wait is None:
                 self._store.delete(module_id)
                 self._builds.pop(module_id, None)
                 self._states.pop(module_id, None)
             else:
-                self._report(module_id, None, outcome)
+                self._report(module_id, None, outcome, wait=wait)
             return
         resource = cast("WorldModule", item.resource)
         resource = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, module_id=module_id))
@@ -172,24 +174,37 @@ class ModuleDeployer:
         if isinstance(built, Blocked):
             self._report(module_id, item, built)
             return
-        revision = revision_of(resource, desired_hash)
-        is_manual = resource.spec.approval == MANUAL
-        outcome = await self._step(module_id, world, module=built, manual=is_manual, revision=revision)
+
+        async def save_build(module: BuiltModule) -> None:
+            self._store.save_build(module, desired_hash)
+            self._builds[module_id] = self._builds[module_id][0], module
+
+        deploy = functools.partial(
+            deploy_module,
+            module=built,
+            manual=resource.spec.approval == MANUAL,
+            revision=revision_of(resource, desired_hash),
+            save_build=save_build,
+            known_version=version_of_source(self._store.record(module_id).status, desired_hash),
+        )
+        outcome, wait = await self._step(module_id, world, step=deploy)
         if isinstance(outcome, Deployment) and outcome.needs_download:
             self._store.save_download(built)
-        self._report(module_id, item, outcome, desired_hash=desired_hash)
+        self._report(module_id, item, outcome, desired_hash=desired_hash, wait=wait)
 
     async def _build(
         self, resource: WorldModule, files: Mapping[str, bytes], desired_hash: str
     ) -> BuiltModule | Blocked:
-        """Return the built module or its build error. The source is built only if its result is not yet known."""
+        """Return the built module or its build error. A stored build is replaced only on request."""
         # Imported lazily, so that a world without WorldModules does not load the WebAssembly engine.
         from agentworld_node.supervisor.module_build import build_source
 
         spec = resource.spec
-        built_hash, result = self._builds.get(spec.module_id, ("", None))
-        if built_hash != desired_hash:
-            result = self._store.load_build(spec.module_id, desired_hash)
+        is_requested = requests_rebuild(resource, checkpoint=self._store.record(spec.module_id).checkpoint)
+        revision = revision_of(resource, desired_hash) if is_requested else desired_hash
+        built_revision, result = self._builds.get(spec.module_id, ("", None))
+        if built_revision != revision:
+            result = None if is_requested else self._store.load_build(spec.module_id, desired_hash)
         if result is None:
             try:
                 result = await asyncio.to_thread(build_source, files, spec.source.entry, spec.parameters)
@@ -198,33 +213,31 @@ class ModuleDeployer:
                 raise  # The source is not the cause, so the next pass tries again.
             except BuildFailed as error:
                 result = Blocked(reasons.BUILD_FAILED, str(error), stalled=True)
-        self._builds[spec.module_id] = desired_hash, result
+        self._builds[spec.module_id] = revision, result
         return result
 
     async def _step(
-        self,
-        module_id: str,
-        world: WorldState,
-        *,
-        module: BuiltModule | None = None,
-        manual: bool = False,
-        revision: str = "",
-    ) -> Deployment | Blocked:
-        """Deploy ``module``, or deactivate the module if it is None."""
+        self, module_id: str, world: WorldState, *, step: Callable[..., Awaitable[Deployment]]
+    ) -> tuple[Deployment | Blocked, GatewayWait | None]:
+        """Call a deployment step with the module's checkpoint. Return its result, and the wait for the gateways."""
 
         async def save(checkpoint: str) -> None:
             self._store.update(module_id, checkpoint=checkpoint)
 
-        stored = self._store.record(module_id).checkpoint
-        if module is None:
-            step = functools.partial(deactivate_module, module_id=module_id)
-        else:
-            step = functools.partial(deploy_module, module=module, manual=manual, revision=revision)
-        step = functools.partial(step, checkpoint=stored, save=save)
-        return await run_on_ledger(step, world, world_dir=self._world_dir, declared=self._declared())
+        record = self._store.record(module_id)
+        step = functools.partial(step, checkpoint=record.checkpoint, save=save)
+        outcome = await run_on_ledger(step, world, world_dir=self._world_dir, declared=self._declared())
+        height = outcome.done_height if isinstance(outcome, Deployment) else None
+        return outcome, wait_for_gateways(height, gateway_heights(world), previous=record.status, now_ms=unix_ms())
 
     def _report(
-        self, module_id: str, item: LoadedManifest | None, outcome: Deployment | Blocked, *, desired_hash: str = ""
+        self,
+        module_id: str,
+        item: LoadedManifest | None,
+        outcome: Deployment | Blocked,
+        *,
+        desired_hash: str = "",
+        wait: GatewayWait | None = None,
     ) -> None:
         record = self._store.record(module_id)
         download = f"cp {shlex.quote(str(self._store.download_dir(module_id)))}/* ."
@@ -237,6 +250,7 @@ class ModuleDeployer:
             download=download,
             module_id=module_id,
             observed=self._observed,
+            wait=wait,
         )
         self._store.update(module_id, status=status)
         self._states[module_id] = item, build_module_state(record.name, module_id, status=status)

@@ -11,6 +11,7 @@ peer is trusted: the response must match the genesis hash in the invitation.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import functools
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -20,7 +21,7 @@ from typing import cast
 from agentworld_client.clock_skew import find_skews
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import decode, encode
-from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
+from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft, strip_signatures
@@ -35,6 +36,7 @@ from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_RESPONSE, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
 from agentworld_node.sync.genesis_check import FOUNDING
+from agentworld_node.sync.peer_requests import PeerRequester
 
 MAX_DRAFT_BYTES = 4 * MIB
 """The size limit of a genesis draft, which must fit into a single network request."""
@@ -113,21 +115,32 @@ class GenesisExchange:
         """
         loop, mismatch = asyncio.get_running_loop(), None
         deadline = loop.time() + (RESPONSE_TIMEOUT_SECONDS if signed_draft is None else SIGNING_TIMEOUT_SECONDS)
+        request = b"" if signed_draft is None else signed_draft.encode()
+
+        async def parse_response(peer_id: str, response: bytes) -> tuple[Draft, Genesis]:
+            nonlocal mismatch
+            try:
+                draft = read_draft(response, file=peer_id)
+            except AgentWorldError as error:
+                raise NotFound(error.message) from error
+            document = draft.document
+            if isinstance(document, Genesis) and invitation.genesis_hash in map(
+                genesis_hash, (document, strip_signatures(document))
+            ):
+                return draft, document
+            mismatch = draft
+            raise NotFound("the peer has a different genesis")
+
         while loop.time() < deadline:
-            for peer_id in self._network.connected():
-                try:
-                    data = b"" if signed_draft is None else signed_draft.encode()
-                    data = await self._network.request(peer_id, FOUNDING, data, timeout=RESPONSE_TIMEOUT_SECONDS)
-                    draft = read_draft(data, file=peer_id)
-                except AgentWorldError:
-                    continue  # this peer may be another founder that is also fetching the genesis
-                document = draft.document
-                if isinstance(document, Genesis) and invitation.genesis_hash in map(
-                    genesis_hash, (document, strip_signatures(document))
-                ):
-                    check_founded_together(document)
-                    return draft
-                mismatch = draft
+            fetched = None
+            with contextlib.suppress(AgentWorldError):  # the peers may be other founders that are also fetching it
+                fetched = await PeerRequester(self._network).request(
+                    FOUNDING, request, parse_response, seconds=RESPONSE_TIMEOUT_SECONDS
+                )
+            if fetched is not None:
+                draft, genesis = fetched
+                check_founded_together(genesis)
+                return draft
             if mismatch is not None and len(self._network.connected()) >= len(invitation.peers):
                 break
             check_not_refused(self._network, at_least=len(invitation.peers))
@@ -151,15 +164,20 @@ class GenesisExchange:
         empty if no peer provides the blocks.
         """
         request = encode(GetBlocks(genesis.world_id, 1, BLOCKS_PER_REQUEST))
-        for peer_id in self._network.connected()[:PEERS_ASKED_FOR_VOTES]:
-            try:
-                response = await self._network.request(peer_id, GET_BLOCKS, request, timeout=VOTES_TIMEOUT_SECONDS)
-                bundles = decode(Blocks, response, limit=2 * BYTES_PER_RESPONSE).bundles
-            except AgentWorldError:
-                continue  # This peer is still founding the world, or has pruned these blocks.
-            if (votes := verify_early_votes(genesis, bundles)).blocks:
-                return votes
-        return EarlyVotes()
+
+        async def parse_response(_peer_id: str, response: bytes) -> EarlyVotes:
+            votes = verify_early_votes(genesis, decode(Blocks, response, limit=2 * BYTES_PER_RESPONSE).bundles)
+            if not votes.blocks:
+                raise NotFound("the peer has no blocks with valid votes")
+            return votes
+
+        peers = self._network.connected()[:PEERS_ASKED_FOR_VOTES]
+        try:
+            return await PeerRequester(self._network).request(
+                GET_BLOCKS, request, parse_response, peers=peers, seconds=VOTES_TIMEOUT_SECONDS
+            )
+        except AgentWorldError:
+            return EarlyVotes()  # the peers are still founding the world, or have pruned these blocks
 
     async def compare_clocks(self, directory: Directory) -> list[str]:
         """Measure the clock offsets to the connected members, and return a warning for each clock that is wrong."""

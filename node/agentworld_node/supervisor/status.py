@@ -13,6 +13,7 @@ from typing import Any
 from agentworld_client.startup import round_progress
 from agentworld_client.status import StorageSummary
 from agentworld_control import conditions as reasons
+from agentworld_control.proposals.status import WARNING_CONDITIONS
 from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
@@ -46,6 +47,8 @@ class NodeState:
     """Whether the node is loading its data directory and making progress, which ``message`` describes."""
     regaining: bool = False
     """Whether the node is restoring blocks from the bucket."""
+    engine: str = ""
+    """The node's WebAssembly engine and CPU architecture; empty if it has not reported them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,7 +97,7 @@ class ModuleState:
     """The status of one WorldModule, with the same values as on Kubernetes.
 
     ``phase`` is ``Active``, ``Progressing``, ``Waiting`` (for an approval, for signatures or for a paused world) or
-    ``Stalled``. ``version``, ``source_hash`` and ``since_height`` describe the active code.
+    ``Stalled``. ``version``, ``source_hash``, ``built_by`` and ``since_height`` describe the active code.
     """
 
     name: str
@@ -104,12 +107,15 @@ class ModuleState:
     message: str = ""
     version: str = ""
     source_hash: str = ""
+    built_by: str = ""
     since_height: int = 0
     proposal: int = 0
     for_clients: tuple[str, ...] = ()
     missing_signatures: tuple[str, ...] = ()
     failure: str = ""
     """The message about the failing rules of the active code; empty if none are known."""
+    warning: str = ""
+    """The message of the condition SecurityFixMissing, if the module has it."""
 
     def __str__(self) -> str:
         return f"{self.reason}: WorldModule {self.name}: {self.message}"
@@ -128,6 +134,8 @@ class AgentKeyState:
     registered: bool | None = None
     proposal: int = 0
     missing_signatures: tuple[str, ...] = ()
+    warning: str = ""
+    """The message of the condition KeyReused, if the AgentKey has it."""
 
     def __str__(self) -> str:
         return f"{self.reason}: AgentKey {self.name}: {self.message}"
@@ -155,6 +163,7 @@ def _common_fields(status: Mapping[str, Any]) -> dict[str, Any]:
         "since_height": status.get("sinceHeight", 0),
         "proposal": status.get("proposal", 0),
         "missing_signatures": tuple(status.get("missingSignatures", ())),
+        "warning": "; ".join(conditions[kind]["message"] for kind in WARNING_CONDITIONS if kind in conditions),
     }
 
 
@@ -172,6 +181,7 @@ def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) 
         **_common_fields(status),
         version=status.get("version", ""),
         source_hash=status.get("sourceHash", ""),
+        built_by=status.get("builtBy", ""),
         for_clients=tuple(status.get("forClients", ())),
         failure=degraded["message"] if degraded.get("status") == reasons.TRUE else "",
     )
@@ -251,6 +261,13 @@ class WorldState:
     def describe_unregistered(self) -> list[str]:
         """Return the message of each AgentKey that is in effect for an ID that no agent has registered."""
         return [str(key) for key in self.agent_keys if key.phase == "Active" and not key.registered]
+
+    def describe_warnings(self) -> list[str]:
+        """Return the warnings about builds that lack a security fix, and about keys that were used before."""
+        modules = [item for item in self.modules if item.warning]
+        lines = [f"{reasons.SECURITY_FIX_MISSING}: WorldModule {item.name}: {item.warning}" for item in modules]
+        keys = [item for item in self.agent_keys if item.warning]
+        return lines + [f"{reasons.KEY_REUSED}: AgentKey {item.name}: {item.warning}" for item in keys]
 
     @property
     def is_up(self) -> bool:
@@ -338,6 +355,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     lines += _revocation_lines(before, after)
     lines += _module_lines(before, after)
     lines += [str(key) for key in after.agent_keys if key.phase != "Progressing" and key not in before.agent_keys]
+    lines += [warning for warning in after.describe_warnings() if warning not in before.describe_warnings()]
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
     lines += [f"resolved: {problem}" for problem in before.problems if problem not in after.problems]
     lines += [note for note in after.notes if note not in before.notes]

@@ -173,6 +173,7 @@ def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poll
         stuck=phase == "Failed" and process is not None and process.is_stuck,
         is_loading=phase == "Starting" and node.node_id in poller.startups,
         regaining=node.name in observed.statuses and status.regaining,
+        engine=status.engine,
     )
 
 
@@ -310,6 +311,8 @@ def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations
         return all(node.phase in _STEADY_PHASES for node in nodes)
     plan, pending = observed.membership.plan, observed.membership.pending
     if plan is None or result.acted or pending is not None or not isinstance(plan.members, Done):
+        return False
+    if any(name in observed.statuses for name in observed.behind_directory()):
         return False
     if any(revocation.pending_nodes for revocation in revocations):
         return False

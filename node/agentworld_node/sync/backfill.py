@@ -12,9 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import accumulate
 from typing import Any, TypeVar
 
 from agentworld_client.json_format import lazy_events_document
@@ -49,7 +51,7 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
-from agentworld_node.backup.pruned_history import READ_SECONDS, PrunedHistory
+from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
@@ -67,6 +69,10 @@ GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
 # The limit on client requests that are proxied concurrently. Each may hold a blob of up to 64 MiB in memory.
 MAX_CONCURRENT_CLIENT_REQUESTS = 8
+# The backfill holds at most this many responses in memory, until it reaches the block that links them to the ledger.
+MAX_RESPONSES_PER_BATCH = 8
+# The limit on the events that one call of ``journals`` holds in memory, unless the first block alone has more.
+MAX_JOURNAL_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(eq=False, kw_only=True)
@@ -138,6 +144,8 @@ class HistoryFetcher:
         """Fetch between one and ``limit`` blocks below the ledger's first height, each paired with its events."""
         async with self._client_slots:
             blocks = [bundle.block for bundle in await self._fetch_blocks(start, limit)]
+            totals = accumulate(sum(segment.size_bytes for segment in block.segments) for block in blocks)
+            del blocks[max(1, bisect_right(list(totals), MAX_JOURNAL_BYTES)) :]
             blobs = await self._fetch_blobs(segment.content_hash for block in blocks for segment in block.segments)
         return [(block, iter_events(block.segments, blobs.__getitem__)) for block in blocks]
 
@@ -385,17 +393,20 @@ class HistoryFetcher:
         """
         end = self.ledger.first_height
         start = max(lowest, end - self._batch_size)
-        bundles = await self._fetch_blocks(start, end - start)
-        if len(bundles) < end - start:
-            # The response reached its size limit before the block that links to our first one, so we cannot use it.
-            # Retry with a batch of the size that did fit, and increase the size only slowly.
-            self._batch_size = len(bundles)
-            return
+        bundles, responses = await self._fetch_blocks(start, end - start), 1
+        while True:
+            # Aim at half of the limit, so that somewhat larger blocks still fit.
+            self._batch_size = min(BLOCKS_PER_REQUEST, len(bundles) * MAX_RESPONSES_PER_BATCH // (2 * responses))
+            if len(bundles) == end - start:
+                break
+            if len(bundles) * MAX_RESPONSES_PER_BATCH < (end - start) * responses:
+                return  # the blocks are too large for this batch, so retry with the smaller one
+            bundles += await self._fetch_blocks(start + len(bundles), end - start - len(bundles))
+            responses += 1
         await asyncio.to_thread(self._verify_hash_chain, bundles)
         links = [link.blob_hash for bundle in bundles for link in result_refs(bundle.block)]
         await self.content.store(links, self.ledger)
         await self.ledger.add_history(bundles)
-        self._batch_size = min(BLOCKS_PER_REQUEST, self._batch_size + 1)
 
     def _verify_hash_chain(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Raise HashMismatch unless the blocks form a hash chain that leads to the ledger's first block."""
@@ -418,10 +429,9 @@ async def _require_blob(request: GetContents, _peer_id: str, response: bytes) ->
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
     """Await a request to peers as a fallback after a read from the bucket has failed.
 
-    If the peers fail too or time out, this raises ``bucket_error``, because the bucket's failure is the real cause.
+    If the peers fail too, this raises ``bucket_error``, because the bucket's failure is the real cause.
     """
     try:
-        async with asyncio.timeout(READ_SECONDS):
-            return await request
-    except (AgentWorldError, TimeoutError) as error:
+        return await request
+    except AgentWorldError as error:
         raise bucket_error from error

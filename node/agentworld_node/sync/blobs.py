@@ -93,6 +93,16 @@ class BlobExchange:
         await self._fetch(content_ids, collect, whole)
         return blobs
 
+    async def fetch_some(self, content_ids: Sequence[str]) -> dict[str, bytes]:
+        """Fetch the first of these blobs, and the following ones that fit in the same response.
+
+        Use this for ids that a peer has supplied, because it downloads a bounded amount. It raises like ``fetch``.
+        """
+        blobs = await self._fetch_batch(GetContents(self.world_id, tuple(content_ids[:MAX_IDS]), None), set())
+        if not blobs:
+            raise NotFound("not found on any peer", field="content_id", value=content_ids[0])
+        return blobs if content_ids[0] in blobs else blobs | await self.fetch(content_ids[:1])
+
     async def store(self, content_ids: Iterable[str], ledger: Ledger) -> None:
         """Fetch the blobs that the ledger is missing, and store them in the ledger as they arrive.
 

@@ -16,6 +16,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from statistics import median_high
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
@@ -42,6 +43,7 @@ from agentworld_node.keyring import NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.storage.errors import BucketUnavailable
+from agentworld_node.sync.block_ranges import BlockRange, BlockRanges
 from agentworld_node.sync.bucket_fallback import BucketFallback
 from agentworld_node.sync.lag import LagTimer
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
@@ -55,12 +57,27 @@ ANNOUNCE_SECONDS = 2.0
 POLL_SECONDS = 0.5
 BLOCKS_PER_REQUEST = 64
 BYTES_PER_RESPONSE = 4 * 1024 * 1024
+"""The size of the responses of earlier releases, and of those with pruned blocks."""
+STEP_BYTES = 512 * 1024
+"""The size of other responses. It is small, so that a node on a slow link commits blocks every few seconds."""
 MAX_HEAD_BYTES = 128 * 1024
 UNAVAILABLE_BLOCK_REMEDY = (
     "add a peer that stores all blocks. A node without the storage role restarts from a snapshot instead"
 )
 # A lag of this many blocks is normal while the validators are committing the next block.
 SMALL_LAG = 2
+# The longest time for which a node with a small lag waits for the next block to arrive as a proposal. A proposal that
+# is gossiped whole is small. A larger one has a batch that the node downloads.
+MAX_PROPOSAL_WAIT_MS = 2_000
+MAX_BATCH_WAIT_MS = 30_000
+# The time from the last bytes of a batch until its block is usually committed.
+BATCH_COMMIT_MS = 1_000
+TRANSIT_POLL_SECONDS = 0.05
+_NO_BLOCKS = encode(Blocks(()))
+
+
+class _BlockDeleted(NotFound):
+    """No peer has the next block, and at least one has deleted it."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -129,12 +146,16 @@ class Synchronizer:
     conflict: HeadConflict | None = None
     report_evidence: Callable[[Equivocation], object] = lambda _evidence: None
     """Receives the evidence against each validator that has signed two conflicting committed blocks."""
-    commit_unexecuted: Callable[[BlockBundle], Awaitable[None]] | None = None
-    """Commits the next block without executing it. None on a node that executes blocks."""
+    commit_unexecuted: Callable[[*tuple[BlockBundle, ...]], Awaitable[None]] | None = None
+    """Commits the next blocks without executing them. None on a node that executes blocks."""
+    is_fetching_batch: Callable[[int], bool] = lambda _height: False
+    """Returns whether consensus is downloading the batch of a proposal for a height."""
     bucket_fallback: BucketFallback | None = None
     """The last resort for blocks that no peer has."""
     pruned: PrunedHistory | None = None
     """Reads the blocks that this node has pruned to the bucket, for peers that request them."""
+    compiled_at_ms: Callable[[], int | None] = lambda: None
+    """Returns the last monotonic time at which this node was compiling a module, or None."""
 
     def __post_init__(self) -> None:
         self.heads = Counter[str]()
@@ -157,6 +178,8 @@ class Synchronizer:
         self.restored_from_bucket = False
         """Whether blocks were restored from the bucket, which may be missing the latest ones."""
         self._wake = asyncio.Event()
+        self._ranges = BlockRanges(self._fetch_range)
+        self._range_blocks = BLOCKS_PER_REQUEST  # the number of blocks that probably fit in one response
         self._topic = topic(self._world_id, "head")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
@@ -209,7 +232,7 @@ class Synchronizer:
             )
         may_lag = allow_brief_lag or self.commit_unexecuted is not None
         is_stuck = self.unavailable_height > self.ledger.height
-        if may_lag and not is_stuck and self._lag.is_brief(height=self.ledger.height, now_ms=monotonic_ms()):
+        if may_lag and not is_stuck and self._is_lag_brief():
             return None
         lag = self.network_height - self.ledger.height
         if lag > SMALL_LAG:
@@ -218,6 +241,10 @@ class Synchronizer:
                 reason += f", and no peer has block {self.unavailable_height}; {UNAVAILABLE_BLOCK_REMEDY}"
             return reason
         return "catching up" if self._catching_up else None
+
+    def _is_lag_brief(self) -> bool:
+        compiled_at_ms = self.compiled_at_ms()
+        return self._lag.is_brief(height=self.ledger.height, now_ms=monotonic_ms(), compiled_at_ms=compiled_at_ms)
 
     @property
     def has_caught_up(self) -> bool:
@@ -356,8 +383,11 @@ class Synchronizer:
                 async with asyncio.timeout(POLL_SECONDS if must_poll else None):
                     await self._wake.wait()
             self._wake.clear()
-            while await self._fetch_next_blocks():
-                pass
+            try:
+                while await self._fetch_next_blocks():
+                    pass
+            finally:
+                self._ranges.cancel()
             self._catching_up = False
             if self.has_peer_contact and self._decided_height <= self.ledger.height:
                 self._lag.has_been_in_sync = True
@@ -371,32 +401,14 @@ class Synchronizer:
         if self.ledger.height == 0 and self.start_from_snapshot is not None and await self.start_from_snapshot():
             return True
         start = self.ledger.height + 1
-        not_found_peers, peers_not_ahead = set[str](), set[str]()
-
-        async def apply_response(peer_id: str, response: bytes) -> None:
-            blocks = await asyncio.to_thread(decode, Blocks, response, limit=2 * BYTES_PER_RESPONSE)
-            if not blocks.bundles:
-                peers_not_ahead.add(peer_id)
-            await self._apply_response(peer_id, start, blocks.bundles)
-
-        request = encode(GetBlocks(self._world_id, start, BLOCKS_PER_REQUEST))
+        if await self._wait_for_proposal(start):
+            return True
         unavailable_height = 0
         try:
-            await self.requester.request(
-                GET_BLOCKS,
-                request,
-                apply_response,
-                peers=self._candidates(),
-                preferred=self._claims,
-                not_found=not_found_peers,
-            )
+            await self._ranges.commit_next(start, count=self._range_blocks)
         except AgentWorldError as error:
             log.debug("failed to fetch block %d from any peer: %s", start, error)
-            # Detect that the block exists but no peer can serve it. A peer that is merely not ahead of us sends an
-            # empty response, whereas a peer that has deleted the block responds with an error.
-            if isinstance(error, BucketUnavailable) or (
-                isinstance(error, NotFound) and not_found_peers - peers_not_ahead
-            ):
+            if isinstance(error, BucketUnavailable | _BlockDeleted):
                 if self.start_from_snapshot is not None and await self.start_from_snapshot():
                     return True
                 unavailable_height = start
@@ -412,49 +424,123 @@ class Synchronizer:
         # committed the same blocks in the meantime.
         return self.ledger.height >= start
 
-    def _candidates(self) -> list[str]:
-        """Return the ids of the connected peers that may have the next block."""
-        own_height, connected = self.ledger.height, self.requester.network.connected()
-        if not self.has_peer_contact or self._decided_height > own_height:
+    async def _wait_for_proposal(self, height: int) -> bool:
+        """Wait while the next block is probably on its way as a proposal, and return whether it has been committed.
+
+        On a slow link, the small votes and heads that prove a block overtake its proposal. Fetching the block would
+        transfer it twice, and so delay the next proposal too.
+        """
+        if self._catching_up or self._announced_height < height:
+            return False
+        network, started_ms = self.requester.network, monotonic_ms()
+        is_member = any(member.peer_id == network.peer_id for member in self.ledger.directory_at(height).members)
+        has_batch, active_ms = False, started_ms
+        while self._announced_height < height + SMALL_LAG:
+            has_batch = has_batch or self.is_fetching_batch(height)
+            if not (is_member or has_batch):
+                break
+            now, links = monotonic_ms(), network.links().values()
+            if any(link.is_receiving for link in links):
+                active_ms = now
+            # The proposal may be just behind the message that has proven its block. One peer cannot inflate the median.
+            expected_ms = active_ms + median_high([link.round_trip_ms or 0 for link in links] or [0])
+            if has_batch:
+                until_ms = min(expected_ms + BATCH_COMMIT_MS, started_ms + MAX_BATCH_WAIT_MS)
+            else:
+                until_ms = min(expected_ms, started_ms + MAX_PROPOSAL_WAIT_MS)
+            if now >= until_ms:
+                break
+            if await self.ledger.wait_height(height, seconds=min(TRANSIT_POLL_SECONDS, (until_ms - now) / 1000)):
+                return True
+        return False
+
+    @property
+    def _announced_height(self) -> int:
+        """The greatest height that is proven to be committed, or that a peer claims to have."""
+        return max([self._decided_height, *self._claims.values()])
+
+    async def _fetch_range(self, wanted: BlockRange) -> None:
+        """Request a range of blocks, and commit the blocks of the response once the ledger has reached the range.
+
+        Raises an AgentWorldError if no peer delivers them.
+        """
+        not_found_peers, peers_not_ahead = set[str](), set[str]()
+        first_candidates = self._candidates(wanted.start)
+
+        async def apply_response(peer_id: str, response: bytes) -> None:
+            if response == _NO_BLOCKS:
+                peers_not_ahead.add(peer_id)
+                self._on_empty_response(peer_id, wanted)
+                raise NotFound("the peer has no newer block", field="height", value=wanted.start)
+            await wanted.is_next.wait()
+            await self._apply_response(wanted, response)
+
+        try:
+            await self.requester.request(
+                GET_BLOCKS,
+                encode(GetBlocks(self._world_id, wanted.start, wanted.end - wanted.start)),
+                apply_response,
+                # A peer that connects during a slow transfer may be a better one.
+                peers=lambda: [*dict.fromkeys([*first_candidates, *self._candidates(wanted.start)])],
+                preferred=self._claims,
+                not_found=not_found_peers,
+            )
+        except NotFound as error:
+            # Detect that the block exists but no peer can serve it. A peer that is merely not ahead of us sends an
+            # empty response, whereas a peer that has deleted the block responds with an error.
+            if not_found_peers - peers_not_ahead:
+                raise _BlockDeleted(error.message) from error
+            raise
+
+    def _candidates(self, height: int) -> list[str]:
+        """Return the ids of the connected peers that may have the block at a height."""
+        connected = self.requester.network.connected()
+        if not self.has_peer_contact or self._decided_height >= height:
             return list(connected)
-        # No newer block is proven, so we rely on claims. A peer that has made a false claim is in backoff, and is not
+        # The block is not proven, so we rely on claims. A peer that has made a false claim is in backoff, and is not
         # asked again until the backoff ends.
         return [
-            peer_id for peer_id in connected if self._claims.get(peer_id, 0) > own_height and self._is_trusted(peer_id)
+            peer_id for peer_id in connected if self._claims.get(peer_id, 0) >= height and self._is_trusted(peer_id)
         ]
 
-    async def _apply_response(self, peer_id: str, start: int, bundles: tuple[BlockBundle, ...]) -> None:
-        """Commit the blocks of a peer's response, which must begin at height ``start``.
-
-        Raises NotFound if the response is empty, and another AgentWorldError if it has wrong or invalid blocks.
-        """
-        if not bundles:
+    def _on_empty_response(self, peer_id: str, wanted: BlockRange) -> None:
+        """Handle a peer's statement that it has no block of a range."""
+        if wanted.is_next.is_set():
             # A response with blocks may have been truncated. Only an empty one shows that the peer has no more.
             self.has_peer_contact = True
-            if self._claims.pop(peer_id, 0) >= start:
-                reason = f"did not return block {start}, which it had announced"
-                self.requester.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=reason)
-            raise NotFound("the peer has no newer block", field="height", value=start)
-        if bundles[0].block.height != start:
-            raise StateMismatch(
-                "the peer returned a different block than requested", field="height", value=bundles[0].block.height
-            )
-        self._catching_up = len(bundles) > SMALL_LAG
+        if self._claims.get(peer_id, 0) >= wanted.start:
+            del self._claims[peer_id]
+            reason = f"did not return block {wanted.start}, which it had announced"
+            self.requester.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=reason)
+
+    async def _apply_response(self, wanted: BlockRange, response: bytes) -> None:
+        """Commit the blocks of a response, and meanwhile download the following ones.
+
+        Raises an AgentWorldError if it has wrong or invalid blocks.
+        """
+        bundles = (await asyncio.to_thread(decode, Blocks, response, limit=2 * BYTES_PER_RESPONSE)).bundles
+        if not bundles or bundles[0].block.height != wanted.start:
+            raise StateMismatch("the peer returned different blocks than requested", field="height", value=wanted.start)
+        wanted.end = wanted.start + len(bundles)
+        self._catching_up = len(bundles) > SMALL_LAG or self._decided_height - self.ledger.height > SMALL_LAG
+        self._range_blocks = max(1, min(BLOCKS_PER_REQUEST, STEP_BYTES * len(bundles) // len(response)))
+        if self._announced_height - self.ledger.height > SMALL_LAG:
+            self._ranges.request_ahead(wanted.end, self._announced_height, count=self._range_blocks)
         await self._apply(bundles)
 
     async def _apply(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Verify and commit the blocks in order, and raise an AgentWorldError at the first invalid one."""
-        for bundle in bundles:
-            try:
-                if self.commit_unexecuted is not None:
-                    await self.commit_unexecuted(bundle)
-                else:
-                    await self.ledger.apply(bundle, execution=await self._cached_execution(bundle))
-            except AgentWorldError as error:
-                if self.ledger.failure is not None:
-                    return  # this node's disk has failed, so the peer must not be penalized
-                self.metrics.count("agentworld_messages_refused_total", topic="get_blocks", code=error.code)
-                raise
+        try:
+            if self.commit_unexecuted is not None:
+                await self.commit_unexecuted(*bundles)
+                return
+            for bundle in bundles:
+                await self.ledger.apply(bundle, execution=await self._cached_execution(bundle))
+        except AgentWorldError as error:
+            if self.ledger.failure is not None:
+                return  # this node's disk has failed, so the peer must not be penalized
+            self.metrics.count("agentworld_messages_refused_total", topic="get_blocks", code=error.code)
+            raise
 
     async def _cached_execution(self, bundle: BlockBundle) -> Execution | None:
         """Return the cached execution result if this node has executed the next block as a proposal or a preview.
@@ -479,7 +565,7 @@ class Synchronizer:
             bundles = await self.pruned.blocks(request.from_height, limit=limit)
             return await asyncio.to_thread(encode, Blocks(bundles))
         return await asyncio.to_thread(
-            self.ledger.encoded_blocks, request.from_height, limit=limit, max_bytes=BYTES_PER_RESPONSE
+            self.ledger.encoded_blocks, request.from_height, limit=limit, max_bytes=STEP_BYTES
         )
 
     def _is_trusted(self, peer_id: str) -> bool:

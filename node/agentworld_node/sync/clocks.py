@@ -29,7 +29,7 @@ GET_TIME = protocol("get_time")
 TIME_BYTES = 8
 POLL_SECONDS = 1.0
 MEASURE_INTERVAL_MS = 15_000
-# A measurement is accurate to half of its round trip, so this also bounds the error.
+# A measurement can understate an offset by its round trip, so this also bounds the error.
 TIMEOUT_MS = 5000
 MAX_AGE_MS = 4 * MEASURE_INTERVAL_MS
 # If the wall clock moves by this much against the monotonic clock, it was set, or the machine was suspended.
@@ -54,14 +54,19 @@ async def measure_offset(network: Network, peer_id: str) -> int | None:
     """
     sent_ms = monotonic_ms()
     try:
-        response = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
-    except AgentWorldError as error:
-        log.debug("failed to measure the clock offset of %s: %s", peer_id, error)
+        # The timeout of a request limits only silence. One congested link must not hold up the other measurements.
+        async with asyncio.timeout(TIMEOUT_MS / 1000):
+            response = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
+    except (AgentWorldError, TimeoutError) as error:
+        log.debug("failed to measure the clock offset of %s: %r", peer_id, error)
         return None
     round_trip_ms = monotonic_ms() - sent_ms
     if len(response) != TIME_BYTES or round_trip_ms > TIMEOUT_MS:
         return None
-    offset_ms = int.from_bytes(response, "big", signed=True) + round_trip_ms // 2 - unix_ms()
+    # The peer read its clock at some time during the round trip. On a congested link that is not the middle, so we take
+    # the offset closest to zero that fits. Otherwise a queue in one direction would look like a skew.
+    lowest_ms = int.from_bytes(response, "big", signed=True) - unix_ms()
+    offset_ms = max(lowest_ms, min(0, lowest_ms + round_trip_ms))
     return max(-MAX_OFFSET_MS, min(offset_ms, MAX_OFFSET_MS))
 
 

@@ -11,6 +11,8 @@ from collections import deque
 
 MAX_BRIEF_LAG_MS = 30_000
 MAX_BRIEF_LAG_BLOCKS = 256
+MAX_COMPILING_LAG_MS = 600_000
+"""The limit for a node that is compiling or has just finished. With little CPU time, one module takes minutes."""
 
 
 class LagTimer:
@@ -33,8 +35,13 @@ class LagTimer:
             now_ms = self._learned.pop()[1]  # merging the last two entries can only overstate the lag
         self._learned.append((network_height, now_ms))
 
-    def is_brief(self, *, height: int, now_ms: int) -> bool:
-        """Return whether a node at ``height`` lacks only a few blocks, and only recent ones."""
+    def is_brief(self, *, height: int, now_ms: int, compiled_at_ms: int | None = None) -> bool:
+        """Return whether a node at ``height`` lacks only a few recent blocks, or is behind because of a compilation.
+
+        ``compiled_at_ms`` is the last time at which the node was compiling a module.
+        """
         since_ms = next((learned_ms for known, learned_ms in self._learned if known > height), now_ms)
+        if compiled_at_ms is not None and now_ms - compiled_at_ms < MAX_BRIEF_LAG_MS:
+            return self.has_been_in_sync and now_ms - since_ms < MAX_COMPILING_LAG_MS
         is_small = self._network_height - height <= MAX_BRIEF_LAG_BLOCKS
         return self.has_been_in_sync and is_small and now_ms - since_ms < MAX_BRIEF_LAG_MS

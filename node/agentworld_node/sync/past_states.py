@@ -44,8 +44,6 @@ REPLAY_BATCH_BYTES = 128 * 1024
 MAX_QUEUED_WRITES = 4
 # The delay between two background rebuilds, each of which takes about 0.1 s of CPU time.
 REBUILD_DELAY_SECONDS = 1.0
-# The number of blocks whose events are fetched from peers at a time. They stay in memory until they are replayed.
-FETCH_BATCH_BLOCKS = 16
 # One request replays at most this many blocks, and the client must repeat it to continue. This bounds the work that is
 # done for a client that has disconnected.
 BLOCKS_PER_REQUEST = 4096
@@ -238,7 +236,7 @@ class PastStates:
             heights = range(start, start + count)
             return await asyncio.to_thread(lambda: _replay(state, map(self.ledger.lazy_journal, heights)))
         try:
-            journals = await self.history.journals(start, limit=min(count, first - start, FETCH_BATCH_BLOCKS))
+            journals = await self.history.journals(start, limit=min(count, first - start))
         except NotFound as error:
             message = f"cannot rebuild the state, because neither this node nor its peers have block {start}"
             remedy = f"request a state after height {first}, or use a node that stores the full history"

@@ -1,10 +1,11 @@
 """Hedged requests for data that any peer may have.
 
-We ask the best peer first. If it fails, or takes longer than its usual response time, we also ask the next best peer,
-and use the first valid response. The outcomes update the peer scores: a slow or failing peer is put in backoff, and a
-peer that sends invalid data is banned.
+We ask the best peer first. If it fails, does not begin to respond within its usual time, or delivers much more slowly
+than another peer can, we also ask the next best peer, and use the first valid response. The outcomes update the peer
+scores: a slow or failing peer is put in backoff, and a peer that sends invalid data is banned.
 
-We do not ask many peers at once, because on a slow link all large responses would then time out.
+A response may take any time while it keeps arriving. We do not ask another peer merely because it takes long, since on
+a slow link the copies would compete for the bandwidth. ``agentworld_core.transfer`` makes these decisions.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, WrongWorld
 from agentworld_core.peer_scores import PeerScores
+from agentworld_core.transfer import Transfer
 from agentworld_node.network.interface import Network, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import start_shared_task
@@ -28,11 +30,19 @@ from agentworld_node.util.aio import start_shared_task
 log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_SECONDS = 10.0
+"""A request fails after this much silence. Its total duration has no limit."""
+OBSERVE_SECONDS = 0.125
+# A peer can inflate its round-trip time, so that time extends the wait for a response only up to this limit.
+MAX_ROUND_TRIP_MS = 2_000
+# The duration of a smaller response shows the peer's latency rather than its rate.
+LARGE_RESPONSE_BYTES = 128 * 1024
+FAILURES_BEFORE_WARNING = 3
 
 T = TypeVar("T")
 ResponseHandler = Callable[[str, bytes], Awaitable[T]]
 Send = Callable[..., Awaitable[bytes]]
 """A function that sends a request to one peer, with the signature of ``Network.request``."""
+_Pending = dict[asyncio.Task[bytes], Transfer]
 
 
 @dataclass(eq=False)
@@ -44,6 +54,7 @@ class PeerRequester:
 
     def __post_init__(self) -> None:
         self._in_flight: Counter[str] = Counter()  # requests in flight, by peer
+        self._failures = Counter[str]()  # consecutive requests that no peer has served, by protocol
 
     async def request(
         self,
@@ -51,7 +62,7 @@ class PeerRequester:
         payload: bytes,
         handle_response: ResponseHandler[T],
         *,
-        peers: Sequence[str] | None = None,
+        peers: Sequence[str] | Callable[[], Sequence[str]] | None = None,
         preferred: Collection[str] = (),
         not_found: set[str] | None = None,
         seconds: float = REQUEST_TIMEOUT_SECONDS,
@@ -63,11 +74,12 @@ class PeerRequester:
         peer does not have the data. Any other error that is not retryable means that the response is invalid, and gets
         the peer banned.
 
-        - ``peers`` are the candidates, by default all connected peers. Each is normally asked at most once.
+        - ``peers`` are the candidates, or a function that returns the current ones. The default is all connected peers.
+          Each is normally asked at most once.
         - ``preferred`` are the candidates that probably have the data. They are asked first.
         - ``not_found`` collects the peers that do not have the data. A peer is skipped while it is in this set, and is
           asked again if the caller removes it. Requests for the same data can share the set.
-        - ``seconds`` is the timeout for each peer.
+        - ``seconds`` is the longest silence of each peer.
         - ``send`` replaces ``Network.request``. Peers are still scored under ``protocol``.
 
         The caller may change ``peers``, ``preferred`` and ``not_found`` while the request is in progress.
@@ -76,69 +88,148 @@ class PeerRequester:
         means that every peer has answered, and ProtocolUnavailable that no peer supports the protocol.
         """
         not_found = set() if not_found is None else not_found
-        peers = self.network.connected() if peers is None else peers
+        peers = self.network.connected if peers is None else peers
         send = self.network.request if send is None else send
-        tried, hedge_delay = set[str](), 0.0
-        pending: dict[asyncio.Task[bytes], tuple[str, int]] = {}
+        tried = set[str]()
+        pending: _Pending = {}
         errors: list[AgentWorldError] = []
         try:
-            while (candidates := [peer for peer in peers if peer not in not_found and peer not in tried]) or pending:
-                if candidates:
-                    peer_id = self._best_peer(candidates, protocol, preferred)
-                    tried.add(peer_id)
-                    pending[self._start_request(peer_id, protocol, payload, seconds, send)] = peer_id, monotonic_ms()
-                    # Wait longer with each request in flight. On a slow link, concurrent responses would compete for
-                    # the bandwidth and all time out.
-                    hedge_delay = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(pending)
-                done, _ = await asyncio.wait(pending, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
+            while True:
+                current_peers = peers() if callable(peers) else peers
+                candidates = [peer for peer in current_peers if peer not in not_found and peer not in tried]
+                if not candidates and not pending:
+                    break
+                if rivals := self._rivals(candidates, protocol, pending.values()):
+                    transfer = Transfer(peer_id=self._best_peer(rivals, protocol, preferred), started_ms=monotonic_ms())
+                    tried.add(transfer.peer_id)
+                    pending[self._start_request(transfer, protocol, payload, seconds, send)] = transfer
+                done, _ = await asyncio.wait(pending, timeout=OBSERVE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                if not done:
+                    self._observe(pending.values())
+                    tried -= self._cancel_redundant(pending)  # these peers are needed again if the earlier one fails
                 for request in [task for task in pending if task in done]:
-                    peer_id, _ = pending.pop(request)
+                    peer_id = pending.pop(request).peer_id
                     try:
-                        return await self._process_response(peer_id, protocol, request, handle_response)
+                        result = await self._process_response(peer_id, protocol, request, handle_response)
                     except AgentWorldError as error:
                         errors.append(error)
                         if isinstance(error, NotFound):
                             not_found.add(peer_id)
                             tried.remove(peer_id)
+                    else:
+                        self._note_success(protocol)
+                        return result
         finally:
-            for request, (peer_id, started_ms) in pending.items():
+            for request, transfer in pending.items():
                 # Cancel the requests that are no longer needed. Penalize a peer only if it is overdue.
-                if request.cancel() and monotonic_ms() - started_ms >= self.scores.timeout_ms(peer_id, protocol):
-                    reason = f"responded to {protocol} more slowly than usual"
-                    self.scores.record_failure(
-                        peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - started_ms, why=reason
-                    )
-        raise min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
+                if request.cancel():
+                    self._penalize_if_overdue(transfer, protocol, tried)
+        failure = min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
+        if errors and failure.retryable:
+            self._note_failure(protocol, failure)
+        raise failure
+
+    def _rivals(self, candidates: Sequence[str], protocol: str, transfers: Collection[Transfer]) -> list[str]:
+        """Return the candidates that are worth asking in addition to the transfers in progress."""
+        now = monotonic_ms()
+        return [
+            peer_id
+            for peer_id in candidates
+            if all(
+                self._is_overdue(transfer, protocol, rival_rate=self.scores.rate(peer_id, now), copies=len(transfers))
+                for transfer in transfers
+            )
+        ]
+
+    def _is_overdue(self, transfer: Transfer, protocol: str, *, rival_rate: int | None, copies: int = 1) -> bool:
+        """Return whether a transfer is late or slow. We wait longer with each of the ``copies`` of its request."""
+        now, patience_ms = monotonic_ms(), self.scores.timeout_ms(transfer.peer_id, protocol) * copies
+        if not transfer.is_overdue(now, patience_ms=patience_ms, rival_rate=rival_rate):
+            return False
+        # The usual latency may have been measured before the link became slow or its queues filled up.
+        link = self.network.links().get(transfer.peer_id)
+        round_trip_ms = 0 if link is None else min(link.round_trip_ms or 0, MAX_ROUND_TRIP_MS)
+        return now - transfer.started_ms >= 2 * round_trip_ms
+
+    def _observe(self, transfers: Collection[Transfer]) -> None:
+        """Update the progress of the transfers, and record their rates in the scores."""
+        now, links = monotonic_ms(), self.network.links()
+        for transfer in transfers:
+            if (link := links.get(transfer.peer_id)) is not None:
+                rate = transfer.observe(now, received_bytes=link.received_bytes, is_receiving=link.is_receiving)
+                if rate is not None:
+                    self.scores.record_rate(transfer.peer_id, now, rate=rate)
+
+    @staticmethod
+    def _cancel_redundant(pending: _Pending) -> set[str]:
+        """Cancel the requests that only compete with an earlier one for the link, and return their peers."""
+        kept, canceled_peers = list[Transfer](), set[str]()
+        for request, transfer in list(pending.items()):
+            if any(map(transfer.is_redundant, kept)):
+                del pending[request]
+                request.cancel()
+                canceled_peers.add(transfer.peer_id)
+            else:
+                kept.append(transfer)
+        return canceled_peers
+
+    def _penalize_if_overdue(self, transfer: Transfer, protocol: str, asked_peers: Collection[str]) -> None:
+        """Back off from the peer of a canceled request if it was late, or much slower than another that was asked."""
+        best_rate = max((self.scores.rate(peer_id, monotonic_ms()) or 0 for peer_id in asked_peers), default=0)
+        if self._is_overdue(transfer, protocol, rival_rate=best_rate):
+            self._record_failure(transfer, protocol, f"responded to {protocol} more slowly than usual")
+
+    def _record_failure(self, transfer: Transfer, protocol: str, reason: str) -> None:
+        self.scores.record_failure(
+            transfer.peer_id, protocol, monotonic_ms(), waited_ms=_latency_ms(transfer), why=reason
+        )
+
+    def _note_failure(self, protocol: str, error: AgentWorldError) -> None:
+        """Count a request that no peer has served, and log a series of such requests once."""
+        self._failures[protocol] += 1
+        if self._failures[protocol] == FAILURES_BEFORE_WARNING:
+            log.warning("%d requests for %s in a row have failed: %s", FAILURES_BEFORE_WARNING, protocol, error)
+
+    def _note_success(self, protocol: str) -> None:
+        if self._failures.pop(protocol, 0) >= FAILURES_BEFORE_WARNING:
+            log.info("requests for %s succeed again", protocol)
 
     def _best_peer(self, peers: Sequence[str], protocol: str, preferred: Collection[str]) -> str:
         """Return the peer to ask next: by fewest penalties, then preferred peers first, then shortest expected wait."""
         now = monotonic_ms()
+        rates = {peer_id: rate for peer_id in peers if (rate := self.scores.rate(peer_id, now)) is not None}
+        # A peer without a measurement counts as equal to the fastest, so that a large response is no disadvantage.
+        best_rate = max(rates.values(), default=None)
 
         def rank(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
-            expected_wait_ms = (self.scores.latency(peer_id, protocol).mean_ms + 1) * (self._in_flight[peer_id] + 1)
-            return self.scores.penalty_rank(peer_id, now), peer_id not in preferred, expected_wait_ms
+            wait_ms = self.scores.latency(peer_id, protocol).mean_ms + 1
+            if best_rate is not None:
+                wait_ms += LARGE_RESPONSE_BYTES * 1000 // max(1, rates.get(peer_id, best_rate))
+            wait_ms *= self._in_flight[peer_id] + 1
+            return self.scores.penalty_rank(peer_id, now), peer_id not in preferred, wait_ms
 
         return min(peers, key=rank)
 
     def _start_request(
-        self, peer_id: str, protocol: str, payload: bytes, seconds: float, send: Send
+        self, transfer: Transfer, protocol: str, payload: bytes, seconds: float, send: Send
     ) -> asyncio.Task[bytes]:
         """Start a request to one peer as a task, and count it as in flight until the task is done."""
 
         def on_done(_request: asyncio.Task[bytes]) -> None:
-            self._in_flight -= Counter((peer_id,))
+            self._in_flight -= Counter((transfer.peer_id,))
 
-        self._in_flight[peer_id] += 1
-        request = start_shared_task(self._send_request(peer_id, protocol, payload, seconds, send), name="ask-peer")
+        self._in_flight[transfer.peer_id] += 1
+        request = start_shared_task(self._send_request(transfer, protocol, payload, seconds, send), name="ask-peer")
         # Use a callback instead of ``finally``: a task that is canceled before it starts runs none of its code.
         request.add_done_callback(on_done)
         return request
 
-    async def _send_request(self, peer_id: str, protocol: str, payload: bytes, seconds: float, send: Send) -> bytes:
-        """Send a request to one peer, record its response time or failure in the scores, and return the response."""
-        started_ms = monotonic_ms()
+    async def _send_request(
+        self, transfer: Transfer, protocol: str, payload: bytes, seconds: float, send: Send
+    ) -> bytes:
+        """Send a request to one peer, record its speed or failure in the scores, and return the response."""
         try:
-            response = await send(peer_id, protocol, payload, timeout=seconds)
+            response = await send(transfer.peer_id, protocol, payload, timeout=seconds)
         except ProtocolUnavailable:
             raise
         except AgentWorldError as error:
@@ -147,11 +238,14 @@ class PeerRequester:
             if isinstance(error, RequestFailed) and error.remote_code == BucketUnavailable.code:
                 # The peer itself works. Backing off from it for its bucket's outage would delay the sync of new blocks.
                 raise BucketUnavailable(error.message) from error
-            self.scores.record_failure(
-                peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - started_ms, why=str(error)
-            )
+            self._record_failure(transfer, protocol, str(error))
             raise
-        self.scores.record_response(peer_id, protocol, took_ms=monotonic_ms() - started_ms)
+        now = monotonic_ms()
+        took_ms = max(1, now - transfer.started_ms)
+        if len(response) >= LARGE_RESPONSE_BYTES or transfer.rate is not None:
+            # This replaces the rate of the connection, which the peer can inflate with other data.
+            self.scores.record_rate(transfer.peer_id, now, rate=len(response) * 1000 // took_ms)
+        self.scores.record_response(transfer.peer_id, protocol, took_ms=_latency_ms(transfer))
         return response
 
     async def _process_response(
@@ -193,6 +287,11 @@ def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit
     if request.world_id != world_id:
         raise WrongWorld("this node serves a different world", field="world_id", value=request.world_id)
     return request
+
+
+def _latency_ms(transfer: Transfer) -> int:
+    """Return the time until a response began to arrive, or the time so far if no part of it was seen."""
+    return monotonic_ms() - transfer.started_ms if transfer.latency_ms is None else transfer.latency_ms
 
 
 def _retry_rank(error: AgentWorldError) -> tuple[bool, bool, bool]:

@@ -65,26 +65,38 @@ class Presence:
         """
         return tuple(self._status_of(member) for member in self._members() if member.member_id != exclude)
 
+    def is_alive(self, member: Member) -> bool:
+        """Return whether a member has announced its head recently, or a slow link explains why it has not."""
+        is_connected = member.peer_id in self._network.connected()
+        if (last_head := self._last_heads.get(member.peer_id)) is None:
+            return is_connected  # a node without blocks announces no head
+        _, received_ms, was_connected = last_head
+        if was_connected and not is_connected:
+            return False  # a closed connection shows that the member is gone, without waiting for the timeout
+        overdue_ms = monotonic_ms() - received_ms - LIVENESS_TIMEOUT_MS
+        if overdue_ms < 0:
+            return True
+        # Other traffic is not enough: a member that has lost its blocks answers pings, but announces no head.
+        link = self._network.links().get(member.peer_id)
+        if link is None or link.silent_ms >= LIVENESS_TIMEOUT_MS:
+            return False
+        return link.is_receiving or overdue_ms < (link.round_trip_ms or 0)
+
     def _members(self) -> tuple[Member, ...]:
         return self._ledger.chain.directory_at(self._ledger.chain.next_height).members
 
     def _status_of(self, member: Member) -> MemberSeen:
         """Return a member's status. It is in sync if it is alive, up to date, has an unrevoked key and our genesis."""
-        is_connected = member.peer_id in self._network.connected()
         required_height = self._heights[0] if self._heights else self._startup_height
-        if (last_head := self._last_heads.get(member.peer_id)) is None:
-            height, is_alive = 0, is_connected  # a node without blocks announces no head
-        else:
-            height, received_ms, was_connected = last_head
-            # A closed connection shows immediately that the member is gone, without waiting for the timeout.
-            is_alive = monotonic_ms() - received_ms < LIVENESS_TIMEOUT_MS and (is_connected or not was_connected)
+        last_head = self._last_heads.get(member.peer_id)
+        height = 0 if last_head is None else last_head[0]
         has_key = any(key.key_id not in self._ledger.revocations for key in member.keys)
         other_hash = self._other_genesis.get(member.peer_id, "")
-        in_sync = is_alive and has_key and height >= required_height and not other_hash
+        in_sync = self.is_alive(member) and has_key and height >= required_height and not other_hash
         return MemberSeen(
             node_id=member.member_id,
             height=height,
-            connected=is_connected,
+            connected=member.peer_id in self._network.connected(),
             in_step=in_sync,
             other_genesis_hash=other_hash,
         )

@@ -254,13 +254,17 @@ class SignedSetExchange(Generic[Item]):
         return True
 
     async def _reconcile_forever(self) -> None:
-        for number in itertools.count():
-            # Include banned peers. Their items are verified like all others, and a node that is behind may have banned
-            # honest peers for items that it could not verify yet.
-            peers = self._network.connected()
-            if peers:
-                await self.reconcile(peers[number % len(peers)])
-            await sleep_aligned(RECONCILE_SECONDS if peers else NO_PEERS_RETRY_SECONDS)
+        running: dict[str, asyncio.Task[object]] = {}
+        # Each peer has its own task, because a response has no deadline. A peer that trickles it delays no other.
+        async with asyncio.TaskGroup() as tasks:
+            for number in itertools.count():
+                running = {peer_id: task for peer_id, task in running.items() if not task.done()}
+                # Include banned peers. Their items are verified like all others, and a node that is behind may have
+                # banned honest peers for items that it could not verify yet.
+                peers = self._network.connected()
+                if peers and (peer_id := peers[number % len(peers)]) not in running:
+                    running[peer_id] = tasks.create_task(self.reconcile(peer_id), name="reconcile-with-peer")
+                await sleep_aligned(RECONCILE_SECONDS if peers else NO_PEERS_RETRY_SECONDS)
 
     async def reconcile(self, peer_id: str) -> SetComparison | None:
         """Compare the set with a peer's, and fetch, verify and store the items that only the peer has.

@@ -19,16 +19,18 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from agentworld_client.bucket.source import BucketSource
-from agentworld_core.blob_protocol import MAX_BLOB_BYTES
+from agentworld_core.backoff import Backoff
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_IDS
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, StateMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_snapshot
 from agentworld_core.ledger.snapshot import load_manifest
-from agentworld_core.ledger.validate import check_links, check_standalone
+from agentworld_core.ledger.validate import check_committed, check_links, check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
 from agentworld_core.world.modules.loading import warm_up
@@ -39,11 +41,14 @@ from agentworld_node.ledger.records import create_log_start
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import decode_request
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
 GET_SNAPSHOT = protocol("get_snapshot")
 OFFER_TIMEOUT_SECONDS = 3.0
+"""The longest silence of a peer that is asked for an offer, and the least wait for it after another has answered."""
+MAX_OFFER_WAIT_SECONDS = 120.0
 MAX_OFFER_BYTES = 8 * 1024 * 1024
 MAX_DIRECTORIES = 2**16
 MAX_ATTEMPTS = 5
@@ -51,6 +56,9 @@ MAX_ATTEMPTS = 5
 MAX_PEER_FAILURES = 2
 # The failure counts are reset after this time. Before that, a peer that had no snapshot is unlikely to have one.
 FAILURE_RESET_SECONDS = 10.0
+
+_Offer = tuple[BlockBundle, list[Directory]]
+"""The verified block of a snapshot, with all membership directories."""
 
 
 @message(38, "snapshot_offer")
@@ -74,6 +82,7 @@ class StateSync:
         self._reset_failures_at = 0.0
         self._failures = Counter[str]()  # failed requests for an offer, by peer id
         self._directories_lock = asyncio.Lock()
+        self._offer_wait = Backoff(initial=OFFER_TIMEOUT_SECONDS, maximum=MAX_OFFER_WAIT_SECONDS)
         # The chunk ids of the last stored snapshot. The next snapshot shares most of them, so we skip rereading those.
         self._last_chunk_ids: frozenset[str] = frozenset()
 
@@ -141,10 +150,10 @@ class StateSync:
         async with self._directories_lock:
             return await self._load_directories(content_ids)
 
-    async def _collect_offers(self, lowest: int) -> list[tuple[BlockBundle, list[Directory]]]:
+    async def _collect_offers(self, lowest: int) -> list[_Offer]:
         """Ask the connected peers for snapshots at height ``lowest`` or above, and return the valid offers.
 
-        Each offer is the verified block of a snapshot, with all membership directories. The latest offer comes first.
+        The latest offer comes first.
         """
         request = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
         # Ask all peers instead of only the best one, because any of them may be behind the others.
@@ -153,31 +162,57 @@ class StateSync:
             for peer_id in self.content.requester.network.connected()
             if self._failures[peer_id] < MAX_PEER_FAILURES
         ]
-        results = await asyncio.gather(
-            *(
+        requests = {
+            peer_id: start_shared_task(
                 self.content.requester.request(
                     GET_SNAPSHOT, request, self._parse_offer, peers=[peer_id], seconds=OFFER_TIMEOUT_SECONDS
-                )
-                for peer_id in peers
-            ),
-            return_exceptions=True,
-        )
+                ),
+                name="ask-for-snapshot",
+            )
+            for peer_id in peers
+        }
+        try:
+            late = await self._wait_for_offers(set(requests.values()))
+        finally:
+            for task in requests.values():
+                task.cancel()
         offers_by_height = {}
-        for peer_id, result in zip(peers, results, strict=True):
-            if isinstance(result, tuple):
-                offers_by_height[result[0].block.height] = result
-            elif isinstance(result, AgentWorldError):
+        for peer_id, task in requests.items():
+            if task in late:
+                self._failures[peer_id] += 1
+                continue
+            try:
+                bundle, directories = task.result()
+            except AgentWorldError as error:
                 # A busy peer gets a second chance, because executing the world from block 1 would take far longer.
-                self._failures[peer_id] += 1 if result.retryable else MAX_PEER_FAILURES
+                self._failures[peer_id] += 1 if error.retryable else MAX_PEER_FAILURES
             else:
-                raise result
+                offers_by_height[bundle.block.height] = bundle, directories
+        if offers_by_height:
+            self._offer_wait.reset()
+        elif late:
+            self._offer_wait.increase()  # the only peer with a snapshot may be behind a slow link
         return [offers_by_height[height] for height in sorted(offers_by_height, reverse=True) if height >= lowest]
 
-    async def _parse_offer(self, _peer_id: str, response: bytes) -> tuple[BlockBundle, list[Directory]]:
+    async def _wait_for_offers(self, pending: set[asyncio.Task[_Offer]]) -> set[asyncio.Task[_Offer]]:
+        """Wait for the requests for an offer, and return the ones that are not worth waiting for any longer.
+
+        Once a peer has sent an offer or has said that it has none, the others have a limited time. Otherwise a peer
+        that trickles its response would hold up the start of this node.
+        """
+        has_answer = any(failures >= MAX_PEER_FAILURES for failures in self._failures.values())
+        while pending and not has_answer:
+            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            has_answer = any(task.exception() is None or isinstance(task.exception(), NotFound) for task in done)
+        if pending:
+            _, pending = await asyncio.wait(pending, timeout=self._offer_wait.delay)
+        return pending
+
+    async def _parse_offer(self, _peer_id: str, response: bytes) -> _Offer:
         """Decode and verify a peer's snapshot offer, before any large blobs are fetched for it."""
         return await self._verify_offer(await asyncio.to_thread(decode, SnapshotOffer, response, limit=MAX_OFFER_BYTES))
 
-    async def _verify_offer(self, offer: SnapshotOffer) -> tuple[BlockBundle, list[Directory]]:
+    async def _verify_offer(self, offer: SnapshotOffer) -> _Offer:
         """Verify an offer's membership directories and commit certificate, and return its block and directories."""
         block = offer.bundle.block
         directories = await self.directories(offer.directories)
@@ -216,14 +251,53 @@ class StateSync:
         log.info("started the ledger from the snapshot at height %d", bundle.block.height)
         return True
 
-    async def add(self, bundle: BlockBundle) -> None:
-        """Verify and commit the next block on a node that does not execute blocks, downloading its results from peers.
+    async def add(self, *bundles: BlockBundle) -> None:
+        """Verify and commit the next blocks on a node that does not execute blocks, and download their results.
 
-        Does nothing if the ledger already has this height, which happens if part of another peer's response was
-        committed first.
+        A height that the ledger already has is skipped, which happens if part of another peer's response was committed
+        first. Raises an AgentWorldError at the first block that is invalid or whose results are unavailable.
         """
-        if bundle.block.height <= self.ledger.height:
-            return
+        prefetched_epoch = None
+        for index, bundle in enumerate(bundles):
+            if bundle.block.height <= self.ledger.height:
+                continue
+            if bundle.block.directory_epoch != prefetched_epoch and index + 1 < len(bundles):
+                prefetched_epoch = bundle.block.directory_epoch
+                await self._prefetch_results(bundles[index:])
+            await self._add_block(bundle)
+
+    async def _prefetch_results(self, bundles: Sequence[BlockBundle]) -> None:
+        """Download the results of the next blocks together, which saves a round trip for each block.
+
+        A failure is only logged, because ``_add_block`` then finds the block that causes it.
+        """
+        try:
+            blocks = await asyncio.to_thread(self._certified_blocks, bundles)
+            await self.content.store([link.blob_hash for block in blocks for link in result_refs(block)], self.ledger)
+        except AgentWorldError as error:
+            if self.ledger.failure is not None:
+                raise
+            log.debug("failed to fetch the results from height %d onward together: %s", bundles[0].block.height, error)
+
+    def _certified_blocks(self, bundles: Sequence[BlockBundle]) -> list[WorldBlock]:
+        """Return the leading blocks that continue the ledger under its active membership directory.
+
+        They form a hash chain, so the last certificate proves them all. Raises an AgentWorldError if it is invalid.
+        Without this check, a peer could make this node download and store any data.
+        """
+        chain = self.ledger.chain
+        directory = chain.directory_at(chain.next_height)
+        blocks, parent_hash = list[WorldBlock](), chain.block_hash
+        for bundle in bundles:
+            if bundle.block.prev_block_hash != parent_hash or bundle.block.directory_epoch != directory.epoch:
+                break
+            blocks.append(bundle.block)
+            parent_hash = block_hash_of(bundle.block)
+        if blocks:
+            check_committed(blocks[-1], bundles[len(blocks) - 1].certificate, directory)
+        return blocks
+
+    async def _add_block(self, bundle: BlockBundle) -> None:
         links = await asyncio.to_thread(check_links, self.ledger.chain, bundle)
         await self._store_results(bundle)
         try:
@@ -260,10 +334,14 @@ class StateSync:
         next.
         """
         directories = [self.ledger.genesis.directory]
-        for blob_id in content_ids:
+        fetched = dict[str, bytes]()
+        for index, blob_id in enumerate(content_ids):
             is_stored = not self.ledger.missing_or_corrupt([blob_id])
-            # Fetch and verify one at a time. Otherwise a peer could make us download any amount of unverified data.
-            data = self.ledger.blob(blob_id) if is_stored else (await self.content.fetch([blob_id]))[blob_id]
+            if not is_stored and blob_id not in fetched:
+                # Verify each response before the next. Otherwise a peer could make us download any amount of data.
+                # The first new directory comes alone, so that an invented list costs only one blob.
+                fetched = await self.content.fetch_some(content_ids[index : index + (MAX_IDS if fetched else 1)])
+            data = self.ledger.blob(blob_id) if is_stored else fetched[blob_id]
             directory = decode(Directory, data, limit=MAX_BLOB_BYTES)
             check_next_directory(directories[-1], directory)
             if not is_stored:

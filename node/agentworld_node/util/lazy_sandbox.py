@@ -1,17 +1,24 @@
-"""Create a node's WebAssembly sandbox on first use, because wasmtime takes 8 MiB and many worlds have no modules."""
+"""A node's WebAssembly sandbox. It is created on first use, because a world without modules can run without one."""
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agentworld_client.util.clock import monotonic_ms
+from agentworld_core.world.modules.sandbox import SandboxFault
+
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from agentworld_core.world.modules.sandbox import CallResult, ModuleCall, SpeculativeResult
     from agentworld_sandbox import WasmSandbox
+
+log = logging.getLogger(__name__)
 
 
 class LazySandbox:
@@ -21,15 +28,45 @@ class LazySandbox:
         self._data_dir = data_dir
         self._lock = threading.Lock()
         self._instance: WasmSandbox | None = None
+        self.problem = ""
+        """The reason why the engine has failed its test at the start of the node, or an empty string."""
+        self._count_lock = threading.Lock()
+        self._compiling_count = 0
+        self._compiled_at_ms: int | None = None
 
-    def check(self, code: bytes, entries: tuple[str, ...]) -> None:
-        self._sandbox().check(code, entries)
+    @property
+    def is_compiling(self) -> bool:
+        """Whether a thread is compiling a module, or is loading it from the cache."""
+        return self._compiling_count > 0
 
-    def has(self, artifact: str) -> bool:
-        return self._instance is not None and self._instance.has(artifact)
+    @property
+    def compiled_at_ms(self) -> int | None:
+        """The last monotonic time at which ``is_compiling`` was True, or None if it never was."""
+        return monotonic_ms() if self.is_compiling else self._compiled_at_ms
 
-    def load(self, artifact: str, code: bytes) -> None:
-        self._sandbox().load(artifact, code)
+    def check_engine(self) -> None:
+        """Try the engine, so that a node reports a broken one now, and not when its world gets the first module."""
+        try:
+            from agentworld_sandbox import WasmSandbox
+
+            WasmSandbox().check_engine()  # a separate sandbox, which then releases its address space
+        except SandboxFault as error:
+            self.problem = str(error)
+        except (ImportError, OSError, RuntimeError) as error:  # wasmtime has no library for this system
+            self.problem = f"the WebAssembly engine cannot be loaded: {error}; reinstall wasmtime"
+        if self.problem:
+            log.error("this node cannot run modules: %s", self.problem)
+
+    def check(self, code: bytes, entries: tuple[str, ...], *, instrumented: bool = True) -> None:
+        with self._compiling():
+            self._sandbox().check(code, entries, instrumented=instrumented)
+
+    def has(self, artifact: str, *, instrumented: bool = True) -> bool:
+        return self._instance is not None and self._instance.has(artifact, instrumented=instrumented)
+
+    def load(self, artifact: str, code: bytes, *, instrumented: bool = True) -> None:
+        with self._compiling():
+            self._sandbox().load(artifact, code, instrumented=instrumented)
 
     def call(self, call: ModuleCall) -> CallResult:
         return self._sandbox().call(call)
@@ -38,6 +75,17 @@ class LazySandbox:
         self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
     ) -> Sequence[SpeculativeResult]:
         return self._sandbox().call_in_a_row(call, inputs, rows=rows, state=state)
+
+    @contextmanager
+    def _compiling(self) -> Iterator[None]:
+        with self._count_lock:
+            self._compiling_count += 1
+        try:
+            yield
+        finally:
+            with self._count_lock:
+                self._compiled_at_ms = monotonic_ms()
+                self._compiling_count -= 1
 
     def _sandbox(self) -> WasmSandbox:
         with self._lock:

@@ -21,10 +21,13 @@ from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ledger import block as core_block
 from agentworld_core.ledger.chain import ScheduledDirectory
+from agentworld_core.ledger.disagreement import Split
+from agentworld_core.ledger.disputes import Restrictions
 from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.parties import voting_config
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation
+from agentworld_core.ordering.gap_clock import Transit
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world.kernel import StepRun
@@ -39,6 +42,8 @@ from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.mempool_file import MempoolFile
 from agentworld_node.gateway.own_actions import OwnActions
+from agentworld_node.gateway.repeats import MAX_REPEAT_ACTIONS, Repeats
+from agentworld_node.gateway.send_window import MAX_WINDOW_BYTES, SendWindow
 from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.lease.handover import Handover
 from agentworld_node.ledger import ledger as node_ledger
@@ -53,10 +58,12 @@ from agentworld_node.sync.evidence import SharedEvidence
 from agentworld_node.sync.signed_set import SignedSet, SignedSetExchange
 from tests.simulation.command import Outcome, PlantedBug, Simulator
 from tests.simulation.nodes import modules
+from tests.simulation.nodes.disputes import with_dispute
 from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.oracles import ORACLES
 from tests.simulation.nodes.runner import run_seed
 from tests.simulation.nodes.scenario import Scenario, shared
+from tests.simulation.nodes.slow_links import with_load
 from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.storage.faults import CrashDisk
 
@@ -226,7 +233,28 @@ def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_repeat_actions(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(OwnActions, "_select_for_repeat", lambda *_: [])
+    patch.setattr(Repeats, "select", lambda *_: [])
+
+
+def repeat_everything(patch: pytest.MonkeyPatch) -> None:
+    """Gossip the pending actions again in every round, whether or not the links still carry them."""
+    rounds = itertools.count()
+
+    async def repeat(self: OwnActions) -> None:
+        # Each copy differs from the earlier ones, as it does when actions come and go. The transport drops equal ones.
+        if pending := [*self._pending.values()][next(rounds) % 7 :][:MAX_REPEAT_ACTIONS]:
+            await self._send_to_all(pending)
+
+    patch.setattr(OwnActions, "repeat", repeat)
+    ignore_full_links(patch)
+
+
+def ignore_full_links(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(SendWindow, "room", MAX_WINDOW_BYTES)
+
+
+def wait_for_no_backlog(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Transit, "note_backlog", lambda *_: None)
 
 
 def take_actions_unchecked(patch: pytest.MonkeyPatch) -> None:
@@ -377,6 +405,25 @@ def ignore_drafts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DraftExchange, "_on_gossip", lambda *_given: False)
 
 
+def wait_for_no_reports(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Split, "is_final", lambda *_given: True)
+
+
+def retry_with_new_actions(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Restrictions, "select", lambda _self, actions: actions)
+
+
+DISPUTE_BUGS = (
+    Bug("waits for no silent validator", ("DROPPED",), wait_for_no_reports, with_dispute("lying voter")),
+    Bug(
+        "adds new actions to a disputed block", ("DISPUTED",), retry_with_new_actions, with_dispute("stream of actions")
+    ),
+)
+SLOW_LINK_BUGS = (
+    Bug("repeats what its links still carry", ("TRAFFIC",), repeat_everything, with_load("burst")),
+    Bug("ignores full links", ("TRAFFIC", "STEADY"), ignore_full_links, with_load("flood")),
+    Bug("waits for no nonce in a backlog", ("PROMISED",), wait_for_no_backlog, with_load("flood")),
+)
 BUGS = (
     Bug("tells before it has synced", ("DURABLE", "SIGN"), sync_nothing),
     Bug("sends votes that are not stored", ("SIGN",), send_unstored_votes, RESTARTS),
@@ -411,6 +458,8 @@ BUGS = (
     Bug("has a home that takes all members for its own", ("ROTATED", "PEOPLE"), run_all_members, shared),
     Bug("has a home that co-signs keys of any member", ("SEAT",), co_sign_any_keys, shared),
     Bug("hears no drafts", ("ROTATED",), ignore_drafts, shared),
+    *DISPUTE_BUGS,
+    *SLOW_LINK_BUGS,
 )
 
 

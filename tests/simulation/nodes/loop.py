@@ -44,6 +44,10 @@ class Process:
         self.context = contextvars.copy_context()
         self.context.run(PROCESS.set, self)
 
+    @property
+    def is_paused(self) -> bool:
+        return self._paused
+
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a task that belongs to this process, regardless of the calling context."""
         return self.loop.create_task(work, context=self.context)

@@ -16,7 +16,6 @@ from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.topology import FOLLOWERS
 from agentworld_node.network.interface import Peer
 from agentworld_node.node import Node
-from tests.simulation.nodes import modules
 from tests.simulation.nodes.loop import Process
 from tests.simulation.nodes.network import SimulatedNetwork
 from tests.simulation.nodes.sizes import RETAINED_SNAPSHOTS
@@ -210,7 +209,7 @@ class Machine:
         elif world.scenario.window and self.name not in world.material.validators:
             config = dataclasses.replace(config, roles=FOLLOWERS["gateway"])
         try:
-            sandbox = modules.sandbox() if world.scenario.modules else None
+            sandbox = world.create_sandbox(self.name)
             node = SimulatedNode(config, network=network, sandbox=sandbox, files=self.disk)
         except AgentWorldError as error:
             self._end_process()

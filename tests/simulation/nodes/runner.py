@@ -17,9 +17,11 @@ from agentworld_node.alerts import delivery
 from agentworld_node.lease import loop as lease_loop
 from tests.simulation.command import Outcome
 from tests.simulation.nodes.alerts import TASK_LEASE
+from tests.simulation.nodes.disputes import DisputeWorld
 from tests.simulation.nodes.loop import PROCESS, SimulatedLoop
 from tests.simulation.nodes.scenario import Scenario, draw, shared
 from tests.simulation.nodes.sizes import install_sizes
+from tests.simulation.nodes.slow_links import SlowWorld
 from tests.simulation.nodes.world import World
 from tests.unit.node.storage.faults import PowerCut
 
@@ -34,6 +36,9 @@ def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *,
     elif seed % 4 == 3:
         scenario = shared(scenario)
     loop = SimulatedLoop(random.Random(f"{seed}/loop"))
+    world_class = DisputeWorld if scenario.dispute else World
+    if scenario.load:
+        world_class = SlowWorld
     where = MEMORY if MEMORY.is_dir() else None
     with (
         tempfile.TemporaryDirectory(prefix="agentworld-simulation-", dir=where, ignore_cleanup_errors=True) as folder,
@@ -42,7 +47,7 @@ def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *,
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
         world = runner.run(
-            _run(lambda: World(seed, scenario, Path(folder), loop, full=full), patch, tracebacks),
+            _run(lambda: world_class(seed, scenario, Path(folder), loop, full=full), patch, tracebacks),
         )
     violation = world.violation
     return Outcome(

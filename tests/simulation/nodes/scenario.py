@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.network import CALM, NetworkConditions
+from tests.unit.node.material import PARAMETERS
 
 WISHES = ("transfer", "weight", "member", "rotate", "revoke", "fork")
 """The requests that governance may make during the chaos phase."""
@@ -40,6 +41,11 @@ class Scenario:
     """Followers defer gossip and proposers send previews, as they otherwise do only for large blocks."""
     shares: tuple[int, ...] = ()
     """How many validators each party of a shared world runs; the last party is not among the founders."""
+    protocol_version: int = PARAMETERS.rules
+    dispute: str = ""
+    """The name of a disagreement among the validators (see ``disputes``), which replaces the chaos phase."""
+    load: str = ""
+    """The name of a load on slow links (see ``slow_links``), which replaces the chaos phase."""
 
 
 def draw(rng: random.Random) -> Scenario:
@@ -49,7 +55,7 @@ def draw(rng: random.Random) -> Scenario:
         late=rng.choice((0.0, 0.02, 0.1)),
         latency=rng.choice(((0.0005, 0.005), (0.0005, 0.005), (0.02, 0.08))),
     )
-    return Scenario(
+    scenario = Scenario(
         faults=_subset(rng, tuple(FAULTS), rng.uniform(0.2, 0.9)),
         wishes=_subset(rng, WISHES, rng.choice((0.0, 0.4, 0.8))),
         conditions=conditions if rng.random() < 0.8 else CALM,
@@ -68,6 +74,8 @@ def draw(rng: random.Random) -> Scenario:
         busy=rng.random() < 0.6,
         agent_keys=rng.random() < 0.5,
     )
+    rate = rng.choice((0, 0, 0, 0, 32_000, 125_000))
+    return dataclasses.replace(scenario, conditions=dataclasses.replace(scenario.conditions, bytes_per_second=rate))
 
 
 def shared(drawn: Scenario) -> Scenario:

@@ -30,11 +30,12 @@ from tests.simulation.nodes.lease import LeaseService
 from tests.simulation.nodes.liar import Liar
 from tests.simulation.nodes.loop import SimulatedLoop, SimulatedTask
 from tests.simulation.nodes.machine import Machine
-from tests.simulation.nodes.modules import ModuleGovernance
+from tests.simulation.nodes.modules import ModuleGovernance, sandbox
 from tests.simulation.nodes.network import SimulatedHub, SimulatedNetwork
 from tests.simulation.nodes.oracles import Ballots, run_final_checks
 from tests.simulation.nodes.parties import Parties, validators_of
 from tests.simulation.nodes.scenario import Scenario
+from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material
 from tests.unit.node.storage.faults import PowerCut
 
@@ -73,7 +74,8 @@ class World:
             PARAMETERS,
             leaseless=scenario.leaseless,
             block_interval_ms=scenario.block_interval_ms,
-            beat_ms=BEAT_MS,
+            beat_ms=BEAT_MS if scenario.protocol_version else 0,
+            rules=scenario.protocol_version,
         )
         self.material = Material(
             folder, validators=validators, others=(*self.candidates, "g0"), lease=QUICK_LEASE, parameters=parameters
@@ -98,6 +100,10 @@ class World:
     def rng(self, purpose: str) -> random.Random:
         """Return an independent random stream, so that an extra draw for one purpose does not affect the others."""
         return random.Random(f"{self.seed}/{purpose}")
+
+    def create_sandbox(self, _name: str, /) -> FakeSandbox | None:
+        """Return the sandbox for a starting node, or None if the world has no modules."""
+        return sandbox() if self.scenario.modules else None
 
     def note(self, lane: str, kind: str, text: str, *, height: int = 0) -> None:
         """Record an event in the history and the fingerprint."""

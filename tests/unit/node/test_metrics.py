@@ -56,6 +56,17 @@ def test_page_has_only_incremented_counters_and_registered_gauges() -> None:
     assert metrics.total("agentworld_evidence_total") == 0
 
 
+def test_histogram_counts_each_duration_in_every_bucket_that_covers_it() -> None:
+    metrics = Metrics()
+    for seconds in (0.25, 0.5, 100):
+        metrics.observe("agentworld_commit_seconds", seconds)
+    types, values = scraped(metrics.page())
+    assert types == {"agentworld_commit_seconds": "histogram"}
+    bounds = ("0.1", "0.25", "60.0", "+Inf")
+    assert [values[f'agentworld_commit_seconds_bucket{{le="{bound}"}}'] for bound in bounds] == [0, 1, 2, 3]
+    assert (values["agentworld_commit_seconds_count"], values["agentworld_commit_seconds_sum"]) == (3, 100.75)
+
+
 def test_metric_name_without_help_text_is_refused() -> None:
     with pytest.raises(ValueError, match="typo"):
         Metrics().count("agentworld_typo_total")

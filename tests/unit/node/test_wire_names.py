@@ -28,7 +28,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import legacy_parts, recovery
+from agentworld_node.consensus import legacy_parts, outlines, recovery
 from agentworld_node.lease import handover
 from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
@@ -43,6 +43,7 @@ def test_request_protocol_names_are_unchanged() -> None:
     used = [
         block_sync.GET_BLOCKS,
         legacy_parts.GET_PART,
+        outlines.GET_BATCH,
         blobs.GET_CONTENT,
         state_sync.GET_SNAPSHOT,
         backfill.GET_RECEIPT,
@@ -66,6 +67,7 @@ def test_request_protocol_names_are_unchanged() -> None:
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
         "/aw/rr/1.0.0/get_part",
+        "/aw/rr/1.0.0/get_batch",
         "/aw/rr/1.0.0/get_content",
         "/aw/rr/1.0.0/get_snapshot",
         "/aw/rr/1.0.0/get_receipt",
@@ -102,7 +104,9 @@ def test_gossip_topics_are_unchanged() -> None:
         "consensus.preview",
         "consensus.proposal",
         "consensus.offer",
+        "consensus.outline",
         "consensus.omissions",
+        "consensus.disputes",
         "consensus.vote",
         "consensus.evidence",
     }

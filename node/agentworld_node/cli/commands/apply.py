@@ -71,7 +71,11 @@ def apply(
         notices = store_secrets(choice)
         if wait:
             state = await until_settled(client)
-            notices += [*state.describe_resources("Waiting"), *state.describe_unregistered()]
+            notices += [
+                *state.describe_resources("Waiting"),
+                *state.describe_unregistered(),
+                *state.describe_warnings(),
+            ]
             if is_shared_openly and state.may_have_secrets:
                 notices.append(f"the rules now have secrets, {RENEW_LINKS}")
         elif is_shared_openly and (await client.world()).modules:

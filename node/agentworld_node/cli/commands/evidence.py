@@ -14,6 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client.errors import VerificationFailed
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
 from agentworld_client.util.input_files import read_file
@@ -233,7 +234,7 @@ async def with_directories(proof: Equivocation, source: WorldSource) -> Evidence
     """
     genesis = await source.genesis()
     epochs = range(genesis.directory.epoch + 1, proof.first.directory_epoch + 1)
-    directories = [await source.directory(epoch) for epoch in epochs]
+    directories = [directory async for directory in fetch_ahead(source.directory, epochs)]
     return EvidenceFile(genesis=genesis, directories=tuple(directories), evidence=proof)
 
 

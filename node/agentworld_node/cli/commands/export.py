@@ -30,7 +30,8 @@ async def export(
     """Export a world up to a height into one archive.
 
     Every block is replayed, so only a valid history is exported. The archive is a plain, reproducible tar file: the
-    same blocks and certificates always give the same hash.
+    same blocks and certificates always give the same hash. A second file, FILE.engine, names the WebAssembly engine
+    and the CPU architecture of this replay. Keep it beside the archive.
 
     Examples:
         agentworld export world.tar
@@ -48,5 +49,8 @@ async def export(
             )
     summary = report.as_dict()
     return Answer(
-        summary, lambda: print_pairs("Exported", [(name.replace("_", " "), summary[name]) for name in summary])
+        summary,
+        lambda: print_pairs(
+            "Exported", [(name.replace("_", " "), value) for name, value in summary.items() if value is not None]
+        ),
     )

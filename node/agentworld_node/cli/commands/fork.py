@@ -94,7 +94,7 @@ async def fork(
     The fork has new keys and a different name, so actions and blocks of one world are not valid in the other. Agents,
     objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
     verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them. If the
-    original is an in-process world with the highest limits, the fork gets the default limits of a world on nodes.
+    original is an in-process world with its default limits, the fork gets the default limits of a world on nodes.
 
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
 
@@ -136,19 +136,19 @@ def _limits_for_nodes(chain: ChainState) -> dict[str, int]:
     if not is_solo(chain) or read_rules(chain.tree) < SCALED_COUNTS:
         return {}
     limits = {}
-    if fuel_limit_of(chain.tree) == MAX_FUEL_LIMIT:
+    if fuel_limit_of(chain.tree) >= MAX_FUEL_LIMIT:
         limits["fuelLimit"] = DEFAULT_FUEL_LIMIT
     if state_limit(chain.tree) == MAX_STATE_LIMIT:
         limits["maxStateBytes"] = max(DEFAULT_STATE_LIMIT, 2 * state_size(chain.tree))
     return limits
 
 
-def _describe_limits(lowered: dict[str, int]) -> list[tuple[str, str]]:
+def _describe_limits(lowered: dict[str, int], old_fuel_limit: int) -> list[tuple[str, str]]:
     """Return the lines that explain the limits which are lower in the fork than in its origin."""
     pairs = []
     if "fuelLimit" in lowered:
         text = (
-            f"{lowered['fuelLimit']}, the default on nodes, while the in-process world had {MAX_FUEL_LIMIT}. "
+            f"{lowered['fuelLimit']}, the default on nodes, while the in-process world had {old_fuel_limit}. "
             f"One call can change {MAX_ROWS} rows and emit {SYSTEM_LIMITS.max_emits} events; if the rules need more, "
             "fork with --fuel-limit"
         )
@@ -181,7 +181,7 @@ def _fork_answer(
             pairs.append(("new rules", ", ".join(modules)))
             if old_names:
                 pairs.append(("kept rules", f"{old_names} (a file replaces only the module with the same name)"))
-        pairs += _describe_limits(lowered)
+        pairs += _describe_limits(lowered, fuel_limit_of(chain.tree))
         pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Fork created", pairs)
         print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Annotated, Any
@@ -18,6 +18,7 @@ from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ids import check_id, is_id
+from agentworld_core.world.state import LeftRecord
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.json_values import HEX, render
@@ -64,6 +65,8 @@ async def block(
         print_rows(["Action", "Actor", "Kind", "Nonce"], _select_columns(document["actions"], *action))
         votes = document["certificate"]["votes"]
         print_rows(["Voter", "Key ID"], _select_columns(votes, "validator_id", "key_id"))
+        if engine := document.get("archive_engine"):
+            print_line(f"the archive was exported with {engine} (not signed)")
 
     return _answer_with_proof(document, print_text)
 
@@ -178,14 +181,32 @@ async def agent(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show an agent: its key, position and mailbox counters.
+    """Show an agent: its key, position and mailbox counters, or that it is banned.
 
     Examples:
         agentworld inspect agent ada --height 100
     """
-    key = f"agent/{check_id(agent_id, field='id')}"
+    check_id(agent_id, field="id")
     with _label_not_found(f"agent {agent_id}"):
-        return await _state_value_answer(source or gateway, genesis_hash, key, height)
+        async with _open_inspector(source or gateway, genesis_hash) as inspector:
+            document = await _read_agent(inspector, agent_id, height)
+    return _value_answer(document, extra=[("banned", "yes")] if document["banned"] else [])
+
+
+async def _read_agent(inspector: Inspector, agent_id: str, height: int | None) -> dict[str, Any]:
+    """Return the record of an agent that is in the world or banned. Raises NotFound for any other ID."""
+    try:
+        return await inspector.state(f"agent/{agent_id}", height=height) | {"banned": False}
+    except NotFound as absence:
+        if absence.field != "key":
+            raise
+        try:
+            document = await inspector.state(LeftRecord.key(agent_id).decode(), height=height)
+        except NotFound:
+            raise absence from None
+        if not LeftRecord.from_value(decode_value(bytes.fromhex(document["value_cbor"]))).is_banned:
+            raise
+        return document | {"banned": True}
 
 
 @command(inspect_app)
@@ -331,11 +352,15 @@ def _select_columns(items: list[dict[str, Any]], *names: str) -> list[list[objec
 async def _state_value_answer(location: str, genesis_hash: str | None, key: str, height: int | None) -> Answer:
     """Fetch and verify the value of a state key, and return it as the command's result."""
     async with _open_inspector(location, genesis_hash) as inspector:
-        document = await inspector.state(key, height=height)
+        return _value_answer(await inspector.state(key, height=height))
+
+
+def _value_answer(document: dict[str, Any], *, extra: Sequence[tuple[str, str]] = ()) -> Answer:
+    """Return the verified value of a state key as the command's result. The text starts with the ``extra`` lines."""
     value = render(decode_value(bytes.fromhex(document["value_cbor"])))
     pairs = list(value.items()) if isinstance(value, dict) else [("value", value)]
     pairs += [("height", document["height"]), ("state root", document["state_root"])]
-    shown = [(str(name), _format_value(item)) for name, item in pairs]
+    shown = [*extra, *((str(name), _format_value(item)) for name, item in pairs)]
     return _answer_with_proof(document, lambda: print_pairs(escape(document["key"]), shown))
 
 

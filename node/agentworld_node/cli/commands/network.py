@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Annotated, Any
 
 import typer
+from rich.filesize import decimal
 
 from agentworld_client import clock_skew
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
+from agentworld_core import slow_links
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 from agentworld_core.dataclass import dataclass
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
@@ -32,9 +34,10 @@ network_app = command_group("network", "Show peers, locate content and diagnose 
 
 @command(network_app, "peers")
 async def peers(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show a node's peers with their connection state, latency, and any bans with their duration and reason.
+    """Show a node's peers with their connection state, round trip, and any bans with their duration and reason.
 
-    Clock is how far a validator's clock is ahead of this node's.
+    Round trip is the time that the latest ping took, including queues. Undelivered is the data that is queued for the
+    peer or on its way. Clock is how far a validator's clock is ahead of this node's.
 
     Strikes counts the invalid messages and responses of the last few minutes. A ban applies either to one kind of
     message or to all connections. An unknown peer is disconnected after three strikes within about ten minutes.
@@ -50,14 +53,16 @@ def _print_peers(report: Mapping[str, Any]) -> None:
             _peer_name(peer),
             ", ".join(peer["roles"]) or None,
             "yes" if peer["connected"] else "no",
-            None if peer["latency_ms"] is None else f"{peer['latency_ms']} ms",
+            _format_figure(peer, "round_trip_ms", "{} ms".format),
+            _format_figure(peer, "undelivered_bytes", decimal),
             _format_clock(peer.get("clock_offset_ms")),
             peer["strikes"],
-            "; ".join([*map(_describe_ban, peer["bans"]), *filter(None, [peer["pause"]])]) or None,
+            "; ".join(filter(None, [peer.get("link_problem"), *map(_describe_ban, peer["bans"]), peer["pause"]]))
+            or None,
         ]
         for peer in report["peers"]
     ]
-    columns = ["Peer", "Roles", "Connected", "Latency", "Clock", "Strikes", "Problems"]
+    columns = ["Peer", "Roles", "Connected", "Round trip", "Undelivered", "Clock", "Strikes", "Problems"]
     print_rows(columns, rows, empty=f"{report['node_id']} has no peers")
     dropped = ", ".join(f"{queue} {count}" for queue, count in report["dropped"].items())
     console.print(f"messages at {report['node_id']} since startup: {report['messages']}; dropped by queue: {dropped}")
@@ -164,6 +169,8 @@ def find_problems(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterato
         )
     yield from _check_clocks(status)
     for peer in peers:
+        if problem := peer.get("link_problem"):
+            yield Finding(f"the link to {_peer_name(peer)} is slow: {problem}", slow_links.REMEDY)
         for ban in peer["bans"]:
             yield Finding(
                 f"{_peer_name(peer)} is banned from {_describe_ban(ban)}",
@@ -188,6 +195,8 @@ def _find_status_problems(status: NodeStatus) -> Iterator[Finding]:
         yield Finding(
             f"not in sync: {status.sync_reason}", "wait if the height is increasing; otherwise check the node's log"
         )
+    if status.link_problem:
+        yield Finding(status.link_problem.removesuffix(f"; {slow_links.REMEDY}"), slow_links.REMEDY)
     yield from _check_clocks(status)
 
 
@@ -209,6 +218,13 @@ async def _create_client(
 
 def _peer_name(peer: Mapping[str, Any]) -> str:
     return str(peer["node_id"] or peer["peer_id"])
+
+
+def _format_figure(peer: Mapping[str, Any], name: str, format_: Callable[[int], str]) -> str | None:
+    """Format a figure of a peer's connection. It is unknown before the first measurement, and on an older node."""
+    if not peer["connected"]:
+        return None
+    return "unknown" if peer.get(name) is None else format_(peer[name])
 
 
 def _format_clock(offset_ms: int | None) -> str | None:

@@ -25,7 +25,7 @@ from agentworld_client.player_requests import WRONG_KEY_REMEDY
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.util.input_files import decode_argument, read_file, source_name
-from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TimedOut
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, TimedOut
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_finite, parse_json, parse_json_stream
@@ -397,7 +397,10 @@ def _receipt_status(receipt: dict[str, Any]) -> str:
     """Return the status in a receipt. For an error, return "unknown" if the action may be committed, else "refused"."""
     if "error" not in receipt:
         return str(receipt["status"])
-    return "unknown" if receipt["error"]["code"] in (GatewayUnreachable.code, OutcomeUnknown.code) else "refused"
+    error = receipt["error"]
+    if error["code"] in ("not_a_gateway", NotAvailable.code) and error.get("retryable"):
+        return "unknown"  # a proxy or an earlier attempt may have delivered the action
+    return "unknown" if error["code"] in (GatewayUnreachable.code, OutcomeUnknown.code) else "refused"
 
 
 def _receipt_row(receipt: dict[str, Any]) -> list[object]:

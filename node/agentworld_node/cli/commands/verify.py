@@ -45,7 +45,7 @@ async def verify(
     A replay also checks that each accepted action has its agent's key of that time, and lists the key changes.
 
     Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
-    reached the height; 1 if the source cannot be read; 2 for a usage error.
+    reached the height; 1 if the source cannot be read or this machine fails; 2 for a usage error.
 
     Examples:
         agentworld verify --replay --genesis-hash HASH

@@ -137,6 +137,7 @@ def _validator_state(validator: Mapping[str, Any], pod: Mapping[str, Any] | None
         epoch=status.get("directoryEpoch") or 0,
         restarts=0 if pod is None else _restart_count(pod),
         message=message,
+        engine=status.get("engine", ""),
     )
 
 

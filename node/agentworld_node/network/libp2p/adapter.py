@@ -27,6 +27,7 @@ from libp2p.tools.anyio_service import background_trio_service
 from libp2p.tools.anyio_service.api import ManagerAPI
 
 from agentworld_core.errors import NotAvailable
+from agentworld_node.network.dialer import SETUP_TIMEOUT_SECONDS
 from agentworld_node.network.frames import Kind
 from agentworld_node.network.host import Host
 from agentworld_node.network.interface import Peer, PeerUnavailable, ValueValidator, split_address
@@ -45,7 +46,6 @@ _STOP_TIMEOUT_SECONDS = 8.0
 _RESTART_DELAY_SECONDS = 1.0
 _HOST_STOP_TIMEOUT_SECONDS = 5.0
 _CLEANUP_INTERVAL_SECONDS = 2.0
-_DIAL_TIMEOUT_SECONDS = 8.0
 _DISCOVERY_TIMEOUT_SECONDS = 30.0
 # The idle time before a ping if the peer also has a TLS stream and no libp2p request is pending.
 _STANDBY_PING_AFTER_SECONDS = 60.0
@@ -169,7 +169,7 @@ class Libp2pAdapter:
 
     async def _dial(self, ip: str, port: int, peer_id: str, _host_name: str) -> str:
         remote_id = await self._run_in_session(
-            lambda session: session.dial(ip, port, peer_id), "", _DIAL_TIMEOUT_SECONDS
+            lambda session: session.dial(ip, port, peer_id), "", SETUP_TIMEOUT_SECONDS
         )
         if not remote_id:
             raise PeerUnavailable("the peer did not respond, or does not support libp2p")
@@ -198,7 +198,10 @@ class Libp2pAdapter:
             stream.close()
         elif Kind.VALUE in stream.accepted_kinds:
             self.streams[stream.peer_id] = stream
+            stream.ping()
             self.network.connection_changed(stream.peer_id, self.dialer)
+        elif stream.peer_id in self.streams:
+            stream.use_round_trip_of(self.streams[stream.peer_id])
 
     def disconnect(self, peer_id: str) -> None:
         """Unregister the libp2p connection with a peer, and abort it if it is still open."""
@@ -317,7 +320,10 @@ class Session:
         )
         announced = [tcp_multiaddr(*split_address(address)) for address in network.addresses()]
         self._host = BasicHost(
-            self._swarm, announce_addrs=announced, negotiate_timeout=10, disable_identify_address_discovery=True
+            self._swarm,
+            announce_addrs=announced,
+            negotiate_timeout=int(SETUP_TIMEOUT_SECONDS),
+            disable_identify_address_discovery=True,
         )
         self.kademlia = Kademlia(self._host, self._swarm, adapter.validators)
         self._router = BoundedGossipSub(counters=bridge)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import field
 
@@ -19,6 +20,7 @@ from libp2p.peer.id import ID
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import PROTOCOL_PREFIX
+from agentworld_node.network.dialer import SETUP_TIMEOUT_SECONDS
 from agentworld_node.network.libp2p.swarm import unwrap_stream
 from agentworld_node.network.libp2p.trio_bridge import TrioBridge
 from agentworld_node.network.stream import Stream
@@ -27,14 +29,14 @@ logger = logging.getLogger(__name__)
 
 PROTOCOL = TProtocol(PROTOCOL_PREFIX)
 _READ_BYTES = 256 * 1024
-_OPEN_TIMEOUT_SECONDS = 9.0
+_OPEN_TIMEOUT_SECONDS = SETUP_TIMEOUT_SECONDS - 1  # just before libp2p's own timeout
 _REOPEN_DELAY_SECONDS = 2.0
 
 
 class Pipe(asyncio.Transport):
     """An asyncio transport that connects a Stream on the node's loop to a libp2p stream in the trio thread.
 
-    Each write pauses the Stream until trio has sent the data, so at most one write is in progress.
+    Each write pauses the Stream until trio has sent the data, so only pings can queue up here.
     """
 
     def __init__(self, bridge: TrioBridge, stream: Stream, *, abort: Callable[[], object]):
@@ -42,11 +44,21 @@ class Pipe(asyncio.Transport):
         self.stream = stream
         self._bridge = bridge
         self._abort = abort
-        self._write_sender, self._write_receiver = trio.open_memory_channel[bytes](1)
+        self._unsent_bytes = 0
+        self._write_sender, self._write_receiver = trio.open_memory_channel[bytes](math.inf)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
+        self._unsent_bytes += len(data)
         self.stream.pause_writing()
         self._bridge.to_trio(self._write_sender.send_nowait, data)
+
+    def get_write_buffer_size(self) -> int:
+        return self._unsent_bytes
+
+    def _record_sent(self, size: int) -> None:
+        self._unsent_bytes -= size
+        if not self._unsent_bytes:
+            self.stream.resume_writing()
 
     def abort(self) -> None:
         self._bridge.to_trio(self._abort)
@@ -58,7 +70,7 @@ class Pipe(asyncio.Transport):
         async def write() -> None:
             async for data in self._write_receiver:
                 await raw_stream.write(data)
-                self._bridge.to_asyncio(self.stream.resume_writing)
+                self._bridge.to_asyncio(self._record_sent, len(data))
 
         try:
             async with trio.open_nursery() as nursery:

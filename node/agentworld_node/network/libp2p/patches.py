@@ -25,6 +25,8 @@ from libp2p.stream_muxer.yamux import yamux
 from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
 from libp2p.transport.tcp import tcp
 
+from agentworld_node.network.silence import MIN_BYTES_PER_SECOND
+
 logger = logging.getLogger(__name__)
 
 _PATCHED_VERSION = "0.8.1"
@@ -33,7 +35,8 @@ _MAX_QUEUE_BYTES = 16 * 1024 * 1024
 _READ_BYTES = 64 * 1024
 _RECEIVE_WINDOW_BYTES = 1024 * 1024
 _MAX_FRAME_BYTES = 65_500  # a yamux frame of this size, plus its header, fits in one Noise message
-_WINDOW_TIMEOUT_SECONDS = 5.0
+# A peer opens the window again only after it has read half of it. Pings detect a dead peer much sooner.
+_WINDOW_TIMEOUT_SECONDS = _RECEIVE_WINDOW_BYTES / 2 / MIN_BYTES_PER_SECOND
 
 _original_read = YamuxStream.read
 
@@ -106,13 +109,14 @@ async def _write(self: YamuxStream, data: bytes) -> None:
 
 async def _wait_for_window(stream: YamuxStream) -> None:
     """Wait until the peer allows more data. Raise MuxedStreamError on a timeout or if the stream is closed."""
-    deadline = trio.current_time() + _WINDOW_TIMEOUT_SECONDS
+    started_at = trio.current_time()
     while not (stream.send_closed or stream.closed):
         if stream.send_window > 0:
             return
-        if trio.current_time() > deadline:
+        waited = trio.current_time() - started_at
+        if waited > _WINDOW_TIMEOUT_SECONDS:
             raise MuxedStreamError(f"the peer has not read any data for {_WINDOW_TIMEOUT_SECONDS:g} s")
-        await trio.sleep(0.005)
+        await trio.sleep(0.005 if waited < 1 else 0.1)
     raise MuxedStreamError("the stream is closed for sending")
 
 

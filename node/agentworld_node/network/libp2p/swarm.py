@@ -44,7 +44,7 @@ from libp2p.transport.upgrader import TransportUpgrader
 from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
 from agentworld_core.ids import PEER_PREFIX
-from agentworld_node.network.dialer import is_local, keeps_first_connection
+from agentworld_node.network.dialer import SETUP_TIMEOUT_SECONDS, is_local, keeps_first_connection
 from agentworld_node.network.handlers import Counters
 
 logger = logging.getLogger(__name__)
@@ -138,7 +138,12 @@ class SingleConnectionSwarm(Swarm):
         counters: Counters,
         changed: ConnectionCallback,
     ):
-        config = ConnectionConfig(min_connections=0, low_watermark=0, inbound_upgrade_timeout=5.0)
+        config = ConnectionConfig(
+            min_connections=0,
+            low_watermark=0,
+            inbound_upgrade_timeout=SETUP_TIMEOUT_SECONDS,
+            outbound_upgrade_timeout=SETUP_TIMEOUT_SECONDS,
+        )
         retry = RetryConfig(max_retries=0)
         super().__init__(peer_id, peerstore, upgrader, [TCP()], retry_config=retry, connection_config=config)
         self.auto_connector = _NoAutoConnector(self)

@@ -357,3 +357,19 @@ const ticket = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl-_";
 for (const ending of [`#token=${ticket}.`, `#token=${ticket}).`, `#token%3D${ticket}`, `%23token%3d${ticket}`])
   assert.deepEqual(splitTokenLink(`https://host/${ending}`), { address: "https://host/", token: ticket });
 assert.equal(splitTokenLink("https://host/#token=shared.token.").token, "shared.token.");
+
+// A deadline counts silence. Data postpones it, but a trickle does not.
+{
+  const { MIN_BYTES_PER_TIMEOUT, withDeadline } = await read("transport");
+  const real = { setTimeout, clearTimeout, performance };
+  let [now, expiresAt] = [0, 0];
+  const setGlobals = (values) => Object.entries(values).forEach(([name, value]) => Object.defineProperty(globalThis, name, { value, configurable: true, writable: true }));
+  setGlobals({ setTimeout: (_, ms) => (expiresAt = now + ms), clearTimeout: () => {}, performance: { now: () => now } });
+  await withDeadline(1000, undefined, async (_, onBytes) => {
+    for (now = 500; now <= 5000; now += 500) onBytes(MIN_BYTES_PER_TIMEOUT);
+    assert.equal(expiresAt, 6000);
+    onBytes(1);
+    assert.equal(Math.round(expiresAt), 6000);
+  });
+  setGlobals(real);
+}

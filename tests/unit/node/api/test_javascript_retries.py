@@ -1,4 +1,4 @@
-"""The JavaScript client keeps retrying for as long as a world is paused."""
+"""The JavaScript client keeps retrying for as long as a world is paused, and retries the error pages of a proxy."""
 
 from __future__ import annotations
 
@@ -18,12 +18,53 @@ for (const code of ["paused", "busy"]) {
   console.log(await get("http://127.0.0.1:1/").catch((failed) => failed.code));
 }
 """
+PROXY_SCRIPT = """
+import { follow, get } from "./client.js";
+const setRealTimeout = setTimeout;
+globalThis.setTimeout = (callback, ms) => setRealTimeout(callback, ms > 1000 ? ms : 0);
+const NO_ROUTE = [404, "404 page not found\\n"];
+async function report(name, pages, failures, operation) {
+  let asked = 0;
+  globalThis.fetch = async () => {
+    const [status, text] = pages[asked % pages.length];
+    return ++asked > failures ? Response.json("answered") : new Response(text, { status });
+  };
+  const outcome = await operation().catch((error) => (/check the URL/.test(error.message) ? "failed" : error));
+  console.log(name, outcome, asked);
+}
+const status = (port) => () => get(`http://127.0.0.1:${port}/v1/status`);
+await report("5xx", [[502, "<html>"], [503, "no available server"], [504, ""]], 9, status(1));
+await report("known", [NO_ROUTE], 15, status(1));
+await report("alternating", [NO_ROUTE, [503, ""]], 99, status(1));
+await report("new", [NO_ROUTE], 3, status(2));
+await report("mistyped", [NO_ROUTE], 99, status(3));
+await report("stream", [NO_ROUTE], 99, () => follow({ gateway: "http://127.0.0.1:3", from: 1 }).next());
+await report("site", [[404, "<html>"]], 99, status(3));
+"""
+
+
+def run_script(tmp_path: Path, script: str) -> list[str]:
+    folder = shutil.copytree(PAGE_DIR, tmp_path / "page")
+    (folder / "package.json").write_text('{"type": "module"}')
+    (folder / "waits.js").write_text(script)
+    done = subprocess.run(["node", "waits.js"], cwd=folder, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
 
 
 @needs_nodejs
 def test_paused_error_is_retried_longer_than_other_errors(tmp_path: Path) -> None:
-    folder = shutil.copytree(PAGE_DIR, tmp_path / "page")
-    (folder / "package.json").write_text('{"type": "module"}')
-    (folder / "waits.js").write_text(SCRIPT)
-    done = subprocess.run(["node", "waits.js"], cwd=folder, capture_output=True, text=True, check=False)
-    assert done.stdout.split() == ["answered", "busy"], done.stderr
+    assert run_script(tmp_path, SCRIPT) == ["answered", "busy"]
+
+
+@needs_nodejs
+def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_path: Path) -> None:
+    assert run_script(tmp_path, PROXY_SCRIPT) == [
+        "5xx answered 10",
+        "known answered 16",
+        "alternating failed 21",
+        "new answered 4",
+        "mistyped failed 7",
+        "stream failed 7",
+        "site failed 1",
+    ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 import shutil
 import subprocess
@@ -11,7 +13,9 @@ import aiohttp
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_node.api import page
 from agentworld_node.api.page import PAGE_DIR
+from agentworld_node.api.page_bundle import build_bundle
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.running import MemoryWorld, RunningNode
 
@@ -26,17 +30,64 @@ async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node
             text = await response.text()
         assert "default-src 'none'" in policy
         assert "unsafe" not in policy
-        named = re.findall(r'(?:src|href)="(?!data:)([^"]+)"', text)
-        imported = [
-            f"page/{name}" for file in PAGE_DIR.glob("*.js") for name in re.findall(r'"\./(.+)"', file.read_text())
-        ]
-        assert {"page/main.js", "page/style.css", "page/wire.js"} <= {*named, *imported}
-        for path in {*named, *imported}:
+        for tag in ("script", "style"):
+            (code,) = re.findall(f"<{tag}[^>]*>(.*?)</{tag}>", text, re.DOTALL)
+            digest = base64.b64encode(hashlib.sha256(code.encode()).digest()).decode()
+            assert f"{tag}-src 'self' 'sha256-{digest}';" in policy
+        for path in [f"page/{file.name}" for file in PAGE_DIR.iterdir()]:
             async with session.get(f"/{path}") as response:
                 assert response.status == 200, path
                 assert response.headers["X-Content-Type-Options"] == "nosniff"
         async with session.get("/page/..%2Fapi%2Fpage.py") as response:
             assert response.status == 404
+
+
+async def test_page_needs_one_request_that_fits_three_round_trips_of_slow_start(node: RunningNode) -> None:
+    async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
+        assert re.findall(r'(?:src|href)="(?!data:)[^"]+"', await response.text()) == []
+        assert int(response.headers["Content-Length"]) < (10 + 20 + 40) * 1400
+
+
+async def test_page_is_plain_for_a_client_without_gzip(node: RunningNode) -> None:
+    async with (
+        aiohttp.ClientSession(node.url, auto_decompress=False) as session,
+        session.get("/", headers={"Accept-Encoding": "identity"}) as response,
+    ):
+        assert (await response.read()).startswith(b"<!doctype html>")
+
+
+@pytest.mark.parametrize("path", ["/", "/page/wire.js"])
+async def test_cached_page_is_valid_until_a_file_changes(
+    node: RunningNode, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    async with aiohttp.ClientSession(node.url) as session:
+        async with session.get(path) as first:
+            assert first.headers["Cache-Control"] == "no-cache"
+        cached = {"If-None-Match": first.headers["ETag"]}
+        async with session.get(path, headers=cached) as second:
+            assert (second.status, await second.read()) == (304, b"")
+            assert second.headers["Content-Security-Policy"] == first.headers["Content-Security-Policy"]
+        files = page._load_files()
+        monkeypatch.setattr(page, "_load_files", lambda: files | {"wire.js": files["wire.js"] + "upgraded();\n"})
+        monkeypatch.setattr(page, "_build_resource", page._build_resource.__wrapped__)
+        async with session.get(path, headers=cached) as third:
+            assert (third.status, "upgraded();" in await third.text()) == (200, True)
+
+
+@pytest.mark.parametrize(
+    ("code", "problem"),
+    [
+        ('import { b } from "./main.js";\nexport const a = 1;\n', "or imports a.js"),
+        ("export const b = 1, a = 2;\n", "does not export it"),
+        ("export let a = 1;\n", "unsupported statement"),
+        ("export const a = `one\n// two`;\n`;\n", "spans lines"),
+        ('export const a = "</script>";\n', "cannot be inlined"),
+    ],
+)
+def test_bundle_refuses_code_whose_meaning_it_would_change(code: str, problem: str) -> None:
+    html = '<script type="module" src="page/main.js"></script>\n</head>'
+    with pytest.raises(ValueError, match=problem):
+        build_bundle({"index.html": html, "main.js": 'import { a } from "./a.js";\n', "a.js": code})
 
 
 async def test_page_can_be_disabled(alone: MemoryWorld) -> None:

@@ -6,6 +6,7 @@ import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -44,7 +45,7 @@ async def ask(world: MemoryWorld, path: str) -> tuple[int, Any]:
 async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world: MemoryWorld) -> None:
     node = world.nodes["v0"].node
     node.scores.record_response(peer_id("g0"), "get_blocks", took_ms=7)
-    node.scores.record_response(peer_id("g0"), "get_head", took_ms=3)
+    world.nodes["v0"].network.link_overrides[peer_id("g0")] = {"round_trip_ms": 250, "undelivered_bytes": 900}
     node.scores.ban("stranger", "head", monotonic_ms(), why="is forged")
     status, found = await ask(world, "/v1/peers")
     assert (status, found["node_id"], found["peer_id"]) == (200, "v0", peer_id("v0"))
@@ -55,7 +56,9 @@ async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world
         "stranger": (False, False),
     }
     assert (peers["g0"]["roles"], peers["g1"]["roles"]) == ([], ["storage"]), "no member, so the list tells"
-    assert peers["g0"]["latency_ms"] <= 3
+    figures = ("round_trip_ms", "latency_ms", "undelivered_bytes")
+    assert [peers["g0"][name] for name in figures] == [250, 250, 900], "an old response time is not shown"
+    assert [peers["g1"][name] for name in figures] == [None, None, None]
     (ban,) = peers["stranger"]["bans"]
     assert (ban["subject"], ban["reason"], 0 < ban["ends_in_ms"] <= 10_000) == ("head", "is forged", True)
     assert peers["stranger"]["strikes"] == 1
@@ -110,13 +113,16 @@ async def test_snapshot_provider_is_found_through_discovery_alone(
     assert [(peer["node_id"], peer["proved"]) for peer in json.loads(text)["providers"]] == [("v0", False)]
 
 
-async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_response(world: MemoryWorld) -> None:
+async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_response(
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
     large = bytes(3 * 1024 * 1024)
     v0, g0 = (world.nodes[name].node for name in ("v0", "g0"))
     await g0.ledger.store_blobs([large])
-    served = g0.network.counters()["requests_served"]
+    request = AsyncMock(wraps=v0.network.request)
+    monkeypatch.setattr(v0.network, "request", request)
     assert await v0.content.holders(content_id(large)) == {peer_id("g0"): True}
-    assert g0.network.counters()["requests_served"] == served + 1
+    assert [call.args[1] for call in request.call_args_list].count(GET_CONTENT) == 1
 
     async def garbage(_peer_id: str, _question: bytes) -> bytes:
         return b"garbage"

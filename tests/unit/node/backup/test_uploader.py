@@ -87,6 +87,24 @@ async def test_existing_blobs_and_then_new_blocks_are_uploaded(
     assert (storage["bucket_complete"], storage["bucket_problem"]) == (True, "")
 
 
+@pytest.mark.slow
+async def test_status_names_the_other_worlds_in_the_configured_bucket(
+    store: MemoryStore, filling: RunningNode, tmp_path: Path
+) -> None:
+    async def reported() -> object:
+        async with filling.client() as client:
+            return (await client.status())["storage"]["bucket_other_worlds"]
+
+    assert await reported() == []
+    hashes = [f"{number:064x}" for number in range(uploader.MAX_OTHER_WORLDS + 1)]
+    for folder in (*hashes, filling.node.ledger.genesis_hash, "notes"):
+        await store.put_async(f"{folder}/file", b"x")
+    use(filling, tmp_path, dataclasses.replace(SPEC, prefix="other"))
+    assert filling.node.bucket.other_worlds is None, "the result for the previous bucket no longer counts"
+    await eventually(lambda: filling.node.bucket.other_worlds is not None, what="the listing of the new bucket")
+    assert await reported() == hashes[:-1]
+
+
 @pytest.fixture
 def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploader, "SCAN_INTERVAL_SECONDS", 0.0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import csv
+import dataclasses
 import io
 import json
 import threading
@@ -22,6 +23,7 @@ from agentworld_client import submit as submit_module
 from agentworld_client.credentials import Credentials, Endpoint
 from agentworld_client.keys import save
 from agentworld_client.status import NodeStatus
+from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import encode
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.messages import RevokedKey
@@ -31,6 +33,7 @@ from agentworld_node.cli.app import FAILED, INTERRUPTED, NO_ANSWER, NOT_VERIFIED
 from agentworld_node.cli.foreground import read_config
 from agentworld_node.cli.suggestions import format_command
 from agentworld_node.node import Node
+from agentworld_node.util.lazy_sandbox import LazySandbox
 from tests.effort import few_of
 from tests.unit.client.scripted import ScriptedGateway, hang_up, refusal, scripted
 from tests.unit.node.conftest import ALONE
@@ -261,6 +264,15 @@ class TestReadCommands:
         monkeypatch.setattr(type(node.omissions), problem, "too slow in module terrain")
         shown = invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}").stdout
         assert "too slow in module terrain" in shown
+
+    def test_status_names_the_engine_and_its_failed_test(self, node: Node, tmp_path: Path) -> None:
+        words = ("status", "--gateway", f"http://127.0.0.1:{node.http_port}")
+        assert (engine_name() in invoke(*words).stdout, "engine problem" in invoke(*words).stdout) == (True, False)
+        sandbox = LazySandbox(tmp_path)
+        sandbox.problem = "cannot map executable memory"
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node.ledger, "chain", dataclasses.replace(node.ledger.chain, sandbox=sandbox))
+            assert f"engine problem  {sandbox.problem}" in invoke(*words).stdout
 
     def test_head_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
         assert "no block has been committed yet" in invoke("head").stdout
@@ -514,7 +526,7 @@ class TestVerify:
         for folder in (tmp_path / "file" / "store", Path("/proc/store")):
             result = invoke("verify", "--store", folder)
             assert (result.exit_code, str(folder) in result.stderr) == (FAILED, True)
-            assert result.stderr.startswith("error (invalid_field) store: cannot be used: ")
+            assert result.stderr.startswith("error (invalid_field) store: cannot be used on this machine: ")
 
 
 class TestInspect:

@@ -10,7 +10,7 @@ from rich.console import Console
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_node.cli.kubectl.status import build_world_state
-from agentworld_node.cli.world_view import observe_command, world_table
+from agentworld_node.cli.world_view import observe_command, print_world, world_table
 from agentworld_node.supervisor.status import NodeState, WorldState
 
 NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
@@ -37,3 +37,17 @@ def test_an_unknown_height_is_not_shown_as_zero(capsys):
     Console(width=200, color_system=None).print(world_table(state))
     rows = {words[0]: words[3:5] for words in map(str.split, capsys.readouterr().out.splitlines()) if words}
     assert (rows["ada-0"], rows["gw"]) == (["0", "0"], ["-", "-"])
+
+
+def test_validators_are_listed_by_engine(capsys):
+    engines = ("wasmtime 51.0.0 on x86_64", "wasmtime 51.0.0 on aarch64", "wasmtime 51.0.0 on x86_64", "")
+    validators = [
+        {"kind": "Validator", "metadata": {"name": name}, "spec": {}, "status": {"engine": engine}}
+        for name, engine in zip(NAMES, engines, strict=True)
+    ]
+    print_world(build_world_state({"metadata": {"name": "ada"}, "spec": {}}, validators, []))
+    assert [line for line in capsys.readouterr().out.splitlines() if line.startswith("engine")] == [
+        "engine wasmtime 51.0.0 on x86_64: ada-0, ada-2",
+        "engine wasmtime 51.0.0 on aarch64: ada-1",
+        "engine not reported: bo-0",
+    ]

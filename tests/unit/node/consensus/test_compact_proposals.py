@@ -26,6 +26,7 @@ from agentworld_core.signing import sign
 from agentworld_node.consensus import compact_proposals as offers_module
 from agentworld_node.consensus.compact_proposals import OfferExchange
 from agentworld_node.consensus.legacy_parts import GET_PART, GetPart, Part
+from agentworld_node.consensus.outlines import GET_BATCH
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Peer, RequestFailed, RequestHandler
 from agentworld_node.sync.blobs import GET_CONTENT, MAX_CONCURRENT_READS, BlobExchange
@@ -67,6 +68,7 @@ class Exchange:
             metrics=self.metrics,
             is_member=lambda peer_id: peer_id != "stranger",
             deliver=lambda peer_id, data: self.whole.append((peer_id, data[-len(DATA) :])),
+            pending_actions=tuple,
         )
         self.exchange.start(tasks)
 
@@ -190,6 +192,7 @@ class TestExchange:
             metrics=Metrics(),
             is_member=lambda _peer_id: True,
             deliver=lambda _peer_id, _data: None,
+            pending_actions=tuple,
         )
         body = proposal("a", R(1, 0))
         assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES) is None
@@ -307,6 +310,8 @@ async def test_a_proposer_that_serves_no_whole_batches_fails_at_most_its_own_rou
     async with memory_world(Material(tmp_path, parameters=leaseless)) as world:
         odd = world.nodes["v3"]
         odd.node.content.read_proposal_batch = lambda _content_id: None
+        odd.network.serve(GET_BATCH, refusing)
+        odd.node.validator._offers.outlines.create_message = lambda _body: (topic("aurora", "consensus.outline"), b"")
         if gives == "nothing":
             odd.network.serve(GET_PART, refusing)
         builder = agent("builder")

@@ -15,6 +15,7 @@ from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
 from agentworld_core.ledger import pacing
+from agentworld_core.ledger.dispute_notices import Dispute, DisputeNotice
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.messages import Actions
@@ -130,6 +131,17 @@ async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignor
         assert action.action_id in gateway.mempool
         await world.nodes[proposer_id].network.publish(name, notice)
         await eventually(lambda: action.action_id not in gateway.mempool)
+
+
+async def test_a_malformed_dispute_and_a_notice_from_a_gateway_are_refused(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, _, _):
+        sender, receiver = world.material.validators[:2]
+        name, metrics = topic(WORLD, "consensus.disputes"), world.nodes[receiver].node.metrics
+        before = metrics.total("agentworld_messages_refused_total")
+        await world.nodes[sender].network.publish(name, b"malformed")
+        await world.nodes["g0"].network.publish(name, encode(DisputeNotice((Dispute((), 1, ()),))))
+        await eventually(lambda: metrics.total("agentworld_messages_refused_total") >= before + 2)
+        assert world.nodes[receiver].node.executor.disputes.is_idle
 
 
 async def test_a_failing_beat_is_postponed_until_it_works_again(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,7 +14,7 @@ from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits, agent_source
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import gossip_queue, own_actions
+from agentworld_node.gateway import gossip_queue, repeats
 from agentworld_node.gateway.gateway import Accepted, GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.mempool_file import MempoolFile
@@ -115,15 +114,15 @@ async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
-    monkeypatch.setattr(own_actions, "MAX_REPEAT_ACTIONS", 12)
+    monkeypatch.setattr(repeats, "PROBE_ACTIONS", 12)
     async with rig(tmp_path) as it:
         role = it.gateway()
         await role.submit(FLOOD, source=FLOODER)
         await role.submit([LIGHT], source=source)
-        own = role._own_actions
-        groups = own._split_by_client(own._select_for_repeat(time.monotonic() + 2 * 3600, 3600))
-        expected = [[LIGHT], FLOOD[:11]] if source == OTHER else [[*FLOOD[:11], LIGHT]]
-        assert [[entry.action for entry in group] for group in groups] == expected
+        await eventually(lambda: LIGHT.action_id in role._own_actions._sent())
+        sent, rounds = role._own_actions._sent(), role._own_actions._repeats
+        assert rounds.select(sent) == []
+        assert [entry.action for entry in rounds.select(sent)] == [FLOOD[0], LIGHT, *FLOOD[1:11]]
 
 
 async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path: Path) -> None:

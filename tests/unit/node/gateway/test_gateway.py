@@ -27,7 +27,7 @@ from agentworld_core.ordering.mempool import LARGE_GAP_WAIT_MS, PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
-from agentworld_node.gateway import deduplicator, gossip_queue, key_changes, own_actions
+from agentworld_node.gateway import deduplicator, gossip_queue, key_changes, own_actions, repeats
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.gateway import Accepted
@@ -328,25 +328,23 @@ class TestSubmission:
             assert heard.count(register("ada")) <= count + 1
             assert [one.action for one in role.pending_actions() if one.own] == [register("bob")]
 
-    async def test_each_rebroadcast_is_limited_and_starts_with_the_longest_waiting_action(
+    async def test_each_repeat_is_limited_and_every_sender_gets_its_turn(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
-        monkeypatch.setattr(own_actions, "MAX_REPEAT_ACTIONS", 3)
+        monkeypatch.setattr(repeats, "PROBE_ACTIONS", 3)
         async with rig(tmp_path) as it:
             role = it.gateway()
             names = [f"a{number}" for number in range(5)]
-            await role.submit([register(name) for name in names])
+            for name in names:
+                await role.submit([register(name)])
             turns: list[list[str]] = []
             peer = await it.peer("peer-late")
             peer.subscribe(
                 TOPIC, lambda _peer, data: turns.append([one.actor_id for one in decode(Actions, data).actions])
             )
-            await eventually(lambda: len(turns) >= 6)
-            assert max(map(len, turns)) == 3
-            heard = [name for turn in turns for name in turn]
-            first = names.index(heard[0])
-            assert heard == [names[(first + number) % 5] for number in range(len(heard))]
+            await eventually(lambda: sum(turn.count(names[-1]) for turn in turns) >= 4)
+            assert max(len(turn) for turn in turns if turn != names) == 3
 
     async def test_an_actor_may_act_in_the_request_that_registers_it(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:

@@ -186,13 +186,13 @@ class TestLeaderFirst:
         later = {"time is up": [], "node stops": [], "registration": [register("bob")], "many": MOVES[1:9]}
         later = later.get(reason, MOVES[1:2])
         async with rig(tmp_path) as it:
-            role, _, other = await self.start(it)
+            role, leader, other = await self.start(it)
             await role.submit(MOVES[:1], will_wait=True)
             role.steady_leader = lambda: {"other leader": "peer-b", "no leader": None}.get(reason, "peer-a")
             await role.submit(later, will_wait=reason != "no wait")
             if reason == "node stops":
                 await cancel_task("gossip-actions")
-            await eventually(lambda: other == [MOVES[0], *later])
+            await eventually(lambda: other == leader == [MOVES[0], *later])
 
     @pytest.mark.parametrize("reason", ["leader is not connected", "world is busy"])
     async def test_an_action_goes_to_all_nodes_at_once(self, tmp_path: Path, reason: str) -> None:

@@ -11,13 +11,21 @@ import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
-from agentworld_core.ordering.mempool import LARGE_GAP_WAIT_MS, SMALL_GAP_WAIT_MS
+from agentworld_core.ordering.gap_clock import MAX_DELAY_MS, TRANSFER_MS
+from agentworld_core.ordering.mempool import (
+    BACKLOG_GAP_WAIT_MS,
+    LARGE_GAP_WAIT_MS,
+    MAX_GAP_WAIT_MS,
+    SMALL_GAP_WAIT_MS,
+    MempoolLimits,
+)
+from agentworld_core.ordering.origins import BACKLOG_NOTICE
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import intake
+from agentworld_node.gateway import intake, overflow
 from agentworld_node.gateway.own_actions import GOSSIP_PAUSE_SECONDS
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.gateway.test_gateway import HeldCheck, listen
+from tests.unit.node.gateway.test_gateway import HeldCheck, listen, send
 from tests.unit.node.rig import Rig, rig
 from tests.waiting import eventually
 
@@ -133,6 +141,95 @@ async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(
         await gateway.submit([last])
         await eventually(lambda: last in second)
         assert second[0] == EARLIER
+
+
+@pytest.mark.parametrize(
+    ("peer_id", "link", "delay_ms"),
+    [
+        ("peer-a", {"round_trip_ms": 3000}, 3000),
+        ("peer-a", {"round_trip_ms": 250, "is_receiving": True}, 250 + TRANSFER_MS),
+        ("peer-a", {"round_trip_ms": 1, "is_receiving": True}, 1),
+        ("peer-a", {"round_trip_ms": 600_000}, MAX_DELAY_MS),
+        ("gateway", {"round_trip_ms": 3000}, 3000),
+        ("observer", {"round_trip_ms": 3000}, 0),
+    ],
+)
+async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
+    tmp_path: Path, clock: SimpleNamespace, peer_id: str, link: dict[str, int], delay_ms: int
+) -> None:
+    chain = Chain()
+    chain.commit(register("ada"))
+    async with rig(tmp_path, chain) as it:
+        gateway = it.gateway()
+        await it.apply(*chain.bundles)
+        await it.peer(peer_id)
+        it.network.link_overrides[peer_id] = link
+        gateway._on_gossip("gateway", encode(Actions((LATER,))))
+        await eventually(lambda: it.mempool and it.mempool.transit.delay_ms == delay_ms)
+        end_ms = clock.ms + SMALL_GAP_WAIT_MS + delay_ms
+        assert (it.mempool.is_ready(end_ms - 1), it.mempool.is_ready(end_ms)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("commits", "notices_end_ms", "wait_ms"),
+    [(True, 30_000, 30_000 + TRANSFER_MS), (True, 600_000, BACKLOG_GAP_WAIT_MS), (False, 600_000, MAX_GAP_WAIT_MS)],
+)
+async def test_the_gap_wait_lasts_while_a_backlog_arrives_and_blocks_are_committed(
+    tmp_path: Path, clock: SimpleNamespace, commits: bool, notices_end_ms: int, wait_ms: int
+) -> None:
+    chain = Chain()
+    chain.commit(register("ada"))
+    async with rig(tmp_path, chain) as it:
+        gateway = it.gateway()
+        await it.apply(*chain.bundles)
+        await gateway.submit([LATER])
+        start_ms = clock.ms
+        while not it.mempool.is_ready(clock.ms):
+            if clock.ms - start_ms <= notices_end_ms:
+                gateway._on_origins("gateway", encode(BACKLOG_NOTICE))
+            if commits and (clock.ms - start_ms) % 8000 == 0:
+                chain.commit(register(f"a{clock.ms}"))
+                await it.apply(chain.bundles[-1])
+            clock.ms += 1000
+        assert clock.ms - start_ms == wait_ms
+
+
+async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_nonce(tmp_path: Path) -> None:
+    chain = Chain()
+    chain.commit(register("ada"))
+    async with rig(tmp_path, chain) as it:
+        it.mempool.limits = MempoolLimits(max_actions=1)
+        gateway = it.gateway()
+        await it.apply(*chain.bundles)
+        await gateway.submit([register("bob")])
+        peer = await it.peer("peer-a")
+        await send(peer, EARLIER)
+        await eventually(lambda: it.refused("action") == {"busy": 1})
+        it.mempool.limits = MempoolLimits(max_actions=2)
+        await send(peer, LATER)
+        await eventually(lambda: it.refused("action") == {"busy": 2})
+        chain.commit(register("bob"))
+        await it.apply(chain.bundles[-1])
+        assert [entry.action for entry in it.mempool] == [EARLIER, LATER]
+
+
+async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stale(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overflow, "MAX_OVERFLOW_ACTIONS", 3)
+    chain = Chain()
+    chain.commit(register("ada"))
+    async with rig(tmp_path, chain) as it:
+        it.mempool.limits = MempoolLimits(max_actions=1)
+        gateway = it.gateway()
+        await it.apply(*chain.bundles)
+        await gateway.submit([register("bob")])
+        await send(await it.peer("peer-a"), EARLIER, LATER, register("cy"), register("dan"))
+        await eventually(lambda: it.refused("action") == {"busy": 4})
+        it.mempool.limits = MempoolLimits()
+        chain.commit(register("bob"), LATER)
+        await it.apply(chain.bundles[-1])
+        assert [entry.action for entry in it.mempool] == [register("cy")]
 
 
 def test_the_pause_of_gossip_leaves_an_action_50_ms_to_reach_the_leader() -> None:

@@ -24,7 +24,7 @@ from agentworld_node.cli.app import FAILED, app
 from agentworld_node.lease import handover
 from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
-from tests.unit.node.running import MemoryWorld, memory_world
+from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
 from tests.waiting import eventually
 
 LONG_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
@@ -228,3 +228,19 @@ async def test_the_writer_transfer_command_hands_over_the_lease(
     assert (found["from"], found["holder_id"], found["term"]) == (before, target, 2)
     again = await invoke("--to", target, "--key", str(key))
     assert again.output.strip().replace(target, "<target>") == text_snapshot
+
+
+@pytest.mark.slow
+async def test_a_member_that_trickles_its_answer_does_not_hold_up_the_leader(
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def trickle(*_: object, **__: object) -> bytes:
+        await asyncio.Event().wait()  # the network's own timeout does not end a response that keeps arriving
+        raise AssertionError
+
+    leader = world.nodes[world.writer() or ""]
+    with monkeypatch.context() as patch:
+        patch.setattr(handover, "REQUEST_TIMEOUT_SECONDS", 0.01)
+        patch.setattr(handover, "MAX_DELIVERY_SECONDS", 0.01)
+        patch.setattr(leader.network, "request", trickle)
+        await asyncio.wait_for(leader.node.handover.notify_members(), PATIENCE)

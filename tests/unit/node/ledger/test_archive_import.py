@@ -44,6 +44,7 @@ def chain() -> Chain:
 @pytest.fixture
 async def archive(chain: Chain, tmp_path: Path) -> Path:
     await export(ChainSource(chain), tmp_path / "world.tar")
+    (tmp_path / "world.tar.engine").unlink()  # an import does not need it
     return tmp_path / "world.tar"
 
 

@@ -73,3 +73,19 @@ async def test_two_running_networks_of_one_identity_are_refused() -> None:
         await second.start()
     await first.stop()
     await second.start()
+
+
+async def test_link_counts_bytes_and_gets_a_new_number_after_a_partition() -> None:
+    hub = MemoryHub()
+    one, two = await mesh(hub, "a", "b")
+    two.subscribe("t", lambda _author, _payload: None)
+    await one.publish("t", b"12345")
+    first = one.links()["b"]
+    assert (first.sent_bytes, first.undelivered_bytes) == (5, 5)
+    await eventually(lambda: two.links()["a"].received_bytes == 5)
+    assert one.links()["b"].undelivered_bytes == 0
+    hub.partition({"a"}, {"b"})
+    assert one.links() == {}
+    hub.heal()
+    assert one.links()["b"].connection != first.connection
+    assert one.links()["b"].sent_bytes == 0

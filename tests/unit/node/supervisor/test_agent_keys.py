@@ -18,7 +18,7 @@ from agentworld_node.cli.world_view import print_world
 from agentworld_node.supervisor import agent_keys, reconciler
 from agentworld_node.supervisor.agent_keys import AgentKeyKeeper
 from agentworld_node.supervisor.manifests import RefusedManifests
-from agentworld_node.supervisor.status import WorldState, describe_changes
+from agentworld_node.supervisor.status import NodeState, WorldState, describe_changes
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests.unit.core.manifests.samples import manifest
@@ -87,6 +87,14 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Local:
     created = Local(tmp_path)
     monkeypatch.setattr(agent_keys, "run_on_ledger", created.step)
     return created
+
+
+async def test_a_ban_is_checked_again_until_the_gateway_has_its_block(local: Local) -> None:
+    for height, phase in ((6, "Progressing"), (7, "Active")):
+        gateway = NodeState(name="gateway-0", node_id="gateway-0", kind="gateway", phase="Serving", height=height)
+        local.keeper.start_pass(dataclasses.replace(SETTLED, nodes=(gateway,)))
+        await asyncio.wait([local.keeper._task])
+        assert [item.phase for item in local.keeper.with_agent_keys(SETTLED).agent_keys] == [phase]
 
 
 async def test_a_settled_key_is_shown_and_not_checked_at_every_block(

@@ -9,15 +9,19 @@ from unittest.mock import Mock
 
 import pytest
 
+from agentworld_client.governance import manifest_for
 from agentworld_client.status import ActiveModule, FailingRule, NodeStatus
-from agentworld_control.modules.build import BuildFailed, NoBuildOutput
+from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
+from agentworld_control.modules.checkpoint import Checkpoint
+from agentworld_control.modules.plan import Deployment
 from agentworld_node.cli.world_view import print_world
-from agentworld_node.supervisor import ledger_step, module_build, reconciler, restore, source_dirs
+from agentworld_node.supervisor import module_build, module_deployer, reconciler, restore, source_dirs
 from agentworld_node.supervisor.manifests import ManifestSet, RefusedManifests, parse_documents
 from agentworld_node.supervisor.module_store import ModuleStore
-from agentworld_node.supervisor.status import ModuleState, NodeState, WorldState
+from agentworld_node.supervisor.status import NodeState, WorldState
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldDir
+from tests.counter import CODE, MANIFEST
 from tests.unit.node.supervisor.fakes import OneMachine, declared, world
 
 
@@ -132,12 +136,51 @@ async def test_a_build_error_is_shown_until_the_source_changes(
     assert [item.phase for item in supervisor.state.modules] == ["Progressing"]
 
 
-@pytest.mark.parametrize(("height", "phase"), [(4, "Progressing"), (5, "Active")])
-def test_a_module_is_active_once_the_gateways_have_its_block(tmp_path: Path, height: int, phase: str) -> None:
-    gateway = NodeState(name="gateway", node_id="gateway", kind="gateway", phase="Serving", height=height)
-    state = dataclasses.replace(Supervisor(tmp_path).state, nodes=(gateway,))
-    active = ModuleState(name="town", module_id="town", phase="Active", since_height=5)
-    assert ledger_step.as_served(active, state).phase == phase
+class Deploying:
+    """A supervisor whose builds are counted, and whose step on the ledger finds the module active since height 5."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch):
+        self.build = Mock(return_value=BuiltModule(CODE, manifest_for(CODE, {**MANIFEST, "module_id": "town"})))
+        monkeypatch.setattr(module_build, "build_source", self.build)
+        monkeypatch.setattr(module_deployer, "run_on_ledger", self._step)
+        self.supervisor = Supervisor(folder)
+        apply(self.supervisor, world(1), module(), source())
+
+    async def _step(self, step: Any, *_arguments: Any, **_options: Any) -> Deployment:
+        if "revision" not in step.keywords:
+            return Deployment(reason="Inactive", module_id="town", since_height=9)
+        await step.keywords["save"](Checkpoint(revision=f"code/{step.keywords['revision']}").encode())
+        return Deployment(reason="Active", module_id="town", version="1", since_height=5, built_by="0.2.0")
+
+    async def run(self, gateway_height: int = 5) -> WorldState:
+        gateway = NodeState(name="gateway-0", node_id="g", kind="gateway", phase="Serving", height=gateway_height)
+        state = dataclasses.replace(self.supervisor.state, nodes=(gateway,))
+        await self.supervisor._modules.run_pass(state)
+        return self.supervisor._modules.with_modules(state)
+
+
+async def test_a_change_is_done_once_the_gateways_have_its_block(tmp_path: Path, monkeypatch) -> None:
+    local = Deploying(tmp_path, monkeypatch)
+    assert "gateway-0" in (await local.run(4)).describe_resources("Progressing")[0]
+    for height in (5, 0):
+        assert [item.phase for item in (await local.run(height)).modules] == ["Active"]
+    apply(local.supervisor, world(1), prune=True)
+    assert [item.phase for item in (await local.run(8)).modules] == ["Progressing"]
+    assert (await local.run(9)).modules == ()
+
+
+async def test_only_a_new_reapply_value_builds_again(tmp_path: Path, monkeypatch) -> None:
+    local = Deploying(tmp_path, monkeypatch)
+    assert "built by release 0.2.0" in (await local.run()).describe_warnings()[0]
+    for value, builds in (("1", 2), ("", 2), ("2", 3)):
+        annotated = module()
+        annotated["metadata"]["annotations"] = {"agentworld.dev/reapply": value}
+        apply(local.supervisor, annotated, source())
+        await local.run()
+        local.supervisor = Supervisor(tmp_path)
+        apply(local.supervisor, world(1))
+        await local.run()
+        assert local.build.call_count == builds, value
 
 
 async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Path) -> None:

@@ -360,3 +360,12 @@ async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_dis
         await first.node.ledger.wait_until_idle()
     assert first.node.ledger.first_height == 1
     assert first.node.peer_finder.discoverable
+
+
+async def test_a_short_response_is_continued_instead_of_discarded(tmp_path: Path, chain: Chain) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        await begin_at(it.ledger, chain, FIRST)
+        peer = await HistoryPeer(chain, most=2).join(it, "peer-a")
+        it.ledger.retention.keeps_history = True
+        await history(it).complete()
+        assert (it.ledger.first_height, peer.asked) == (1, 4)

@@ -35,6 +35,7 @@ from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import settings_of
 from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import PATIENCE
+from tests.unit.node.sync.slow_links import SlowDownloads
 from tests.waiting import eventually
 
 HEADS = topic("aurora", "head")
@@ -478,3 +479,96 @@ async def test_the_fetch_loop_stops_if_it_is_cancelled_just_as_it_wakes_up(tmp_p
             fetching = asyncio.create_task(role._fetch_forever())
         fetching.cancel()
         await asyncio.gather(fetching, return_exceptions=True)
+
+
+class TestSlowLinks:
+    @pytest.fixture
+    def chain(self, monkeypatch: pytest.MonkeyPatch) -> Chain:
+        """Return 20 blocks, of which two make one request."""
+        monkeypatch.setattr(sync_module, "BLOCKS_PER_REQUEST", 2)
+        return grown(20)
+
+    async def test_each_block_is_downloaded_once_and_several_peers_share_the_work(
+        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        # Virtual time must not advance while a busy machine stalls a worker thread, or a range would look overdue.
+        monkeypatch.setattr("tests.unit.virtual.SLOWNESS", 1000)
+        async with rig(tmp_path) as it:
+            servers = [Server(await it.peer(f"peer-{name}"), chain.bundles) for name in "abc"]
+            SlowDownloads(it.network, link_rate=10_000)
+            start(it)
+            for server in servers:
+                await server.announce()
+            await eventually(lambda: it.ledger.height == 20)
+            assert sorted(height for server in servers for height in server.asked) == list(range(1, 20, 2))
+            assert all(server.asked for server in servers)
+
+    async def test_later_blocks_are_downloaded_while_one_executes(self, tmp_path: Path, chain: Chain) -> None:
+        may_execute = asyncio.Event()
+
+        async def hold(_block: WorldBlock) -> None:
+            await may_execute.wait()
+
+        async with rig(tmp_path) as it:
+            server = Server(await it.peer("peer-a"), chain.bundles)
+            start(it, execution_of=hold)
+            await server.announce()
+            await asyncio.sleep(5)
+            assert (server.asked, it.ledger.height) == ([1, 3, 5, 7, 9, 11], 0)
+            may_execute.set()
+            await eventually(lambda: it.ledger.height == 20)
+
+    @pytest.mark.parametrize("fault", ["trickles", "truncates", "lies", "is behind"])
+    async def test_a_range_that_a_peer_does_not_deliver_is_fetched_again(
+        self, tmp_path: Path, chain: Chain, fault: str
+    ) -> None:
+        async with rig(tmp_path) as it:
+            good, bad = [Server(await it.peer(f"peer-{name}"), chain.bundles) for name in "ab"]
+            downloads = SlowDownloads(it.network)
+            if fault == "trickles":
+                downloads.peer_rates["peer-b"] = 1
+            elif fault == "truncates":
+                bad.answer = lambda first, _limit: chain.bundles[first - 1 : first]  # type: ignore[method-assign,assignment]
+            elif fault == "lies":
+                bad.bundles = [dataclasses.replace(one, batch=chain.bundles[0].batch) for one in chain.bundles]
+            else:
+                bad.bundles = []
+            start(it)
+            for server in (good, bad):
+                await server.announce(make_head(chain.bundles[-1]))
+            await eventually(lambda: it.ledger.height == 20)
+            assert bad.asked
+            assert it.ledger.chain.state_root == chain.state.state_root
+
+    async def test_a_response_has_a_limited_size_so_that_progress_comes_in_steps(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        chain = grown(5)
+        monkeypatch.setattr(sync_module, "STEP_BYTES", len(encode(Blocks(tuple(chain.bundles[:2])))))
+        async with rig(tmp_path, chain) as it:
+            await it.apply(*chain.bundles)
+            start(it)
+            peer = await it.peer("peer-a")
+            response = await peer.request(ME, GET_BLOCKS, encode(GetBlocks("aurora", 1, 64)), timeout=PATIENCE)
+            assert decode(Blocks, response).bundles == tuple(chain.bundles[:2])
+
+    @pytest.mark.parametrize("outcome", ["arrives", "stalls", "trickles", "is overtaken"])
+    async def test_a_block_is_fetched_only_if_its_batch_does_not_arrive(self, tmp_path: Path, outcome: str) -> None:
+        chain = grown(4)
+        async with rig(tmp_path, chain) as it:
+            await it.apply(chain.bundles[0])
+            server = Server(await it.peer("peer-a"), chain.bundles)
+            it.network.link_overrides["peer-a"] = {"is_receiving": True}
+            role = start(it)
+            role.is_fetching_batch = lambda height: height == 2
+            await server.announce(make_head(chain.bundles[1]))
+            await asyncio.sleep(10)
+            assert server.asked == []
+            if outcome == "arrives":
+                await it.apply(chain.bundles[1])
+            elif outcome == "stalls":
+                it.network.link_overrides.clear()
+            elif outcome == "is overtaken":
+                await server.announce()
+            await asyncio.sleep(30 if outcome == "trickles" else 2)
+            assert (2 in server.asked) == (outcome != "arrives")

@@ -6,6 +6,8 @@ import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -143,6 +145,23 @@ async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(wor
     assert [member.clock_offset_ms is None for member in status.members] == [True, True, False]
     assert await diagnose(world) == []
     assert await register(world, "ada") == "committed"
+
+
+@pytest.mark.parametrize(
+    ("skew_ms", "delay_seconds", "expected_ms"), [(0, 4, 0), (60_000, 4, 56_000), (-60_000, 4, -60_000), (0, 90, None)]
+)
+async def test_an_answer_that_a_congested_link_delays_is_not_taken_for_a_skew(
+    skew_ms: int, delay_seconds: int, expected_ms: int | None
+) -> None:
+    async def request(*_arguments: object, **_options: object) -> bytes:
+        """Answer late without timing out, as a peer does whose other data keeps arriving."""
+        answer = (unix_ms() + skew_ms).to_bytes(8, "big", signed=True)
+        await asyncio.sleep(delay_seconds)
+        return answer
+
+    network: Any = SimpleNamespace(request=request)
+    async with asyncio.timeout(clocks.MEASURE_INTERVAL_MS / 1000):
+        assert await clocks.measure_offset(network, "v1") == pytest.approx(expected_ms, abs=2)
 
 
 async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotAssertion) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_node.sync.lag import MAX_BRIEF_LAG_BLOCKS, MAX_BRIEF_LAG_MS, LagTimer
+from agentworld_node.sync.lag import MAX_BRIEF_LAG_BLOCKS, MAX_BRIEF_LAG_MS, MAX_COMPILING_LAG_MS, LagTimer
 
 
 def in_sync() -> LagTimer:
@@ -39,3 +39,13 @@ def test_a_large_lag_is_never_brief_and_needs_bounded_memory() -> None:
         timer.record(height, height=0, now_ms=0)
     assert not timer.is_brief(height=0, now_ms=0)
     assert len(timer._learned) == MAX_BRIEF_LAG_BLOCKS + 1
+
+
+def test_a_compilation_excuses_any_number_of_blocks_for_a_limited_time() -> None:
+    timer, late_ms = in_sync(), 4 * MAX_BRIEF_LAG_MS
+    timer.record(10 * MAX_BRIEF_LAG_BLOCKS, height=1, now_ms=0)
+    assert timer.is_brief(height=1, now_ms=late_ms, compiled_at_ms=late_ms)
+    assert timer.is_brief(height=1, now_ms=late_ms + MAX_BRIEF_LAG_MS - 1, compiled_at_ms=late_ms)
+    assert not timer.is_brief(height=1, now_ms=late_ms + MAX_BRIEF_LAG_MS, compiled_at_ms=late_ms)
+    assert not timer.is_brief(height=1, now_ms=MAX_COMPILING_LAG_MS, compiled_at_ms=MAX_COMPILING_LAG_MS)
+    assert not LagTimer().is_brief(height=1, now_ms=0, compiled_at_ms=0)

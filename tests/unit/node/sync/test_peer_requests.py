@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 
 import pytest
@@ -10,11 +11,14 @@ import pytest
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, NotFound, TimedOut
 from agentworld_core.peer_scores import PeerScore
+from agentworld_core.transfer import MAX_COUNTED_BYTES
 from agentworld_node.network.interface import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
+from tests.unit.node.sync.slow_links import SlowDownloads
 
 ASK = "ask"
+LARGE = b"right".ljust(1_000_000)
 
 
 class Peers:
@@ -57,7 +61,7 @@ class Peers:
 async def take(peer_id: str, answer: bytes) -> str:
     if answer == b"nothing":
         raise NotFound("has nothing")
-    if answer != b"right":
+    if answer.rstrip() != b"right":
         raise HashMismatch("is wrong")
     return peer_id
 
@@ -176,3 +180,78 @@ class TestSlowPeers:
         await asyncio.sleep(0)
         assert not it.requester._in_flight
         assert not it.network._calls
+
+
+class TestLargeResponses:
+    async def add_peers(self, it: Peers, names: str, **link: float) -> SlowDownloads:
+        for name in names:
+            await it.add(name, LARGE)
+        return SlowDownloads(it.network, **link)
+
+    async def test_a_response_that_fills_the_link_is_requested_once_and_costs_its_peer_nothing(self, it: Peers) -> None:
+        await self.add_peers(it, "abc", link_rate=125_000)
+        for _ in range(3):
+            await it.ask()
+        assert it.asked == ["a"] * 3
+        assert it.requester.scores.score("a").backoff is None
+        assert it.requester.scores.latency("a", ASK).mean_ms < 200
+
+    async def test_on_a_very_slow_link_the_other_peers_get_one_short_trial(self, it: Peers) -> None:
+        downloads = await self.add_peers(it, "abc", link_rate=15_000)
+        assert (await it.ask())[0] == "a"
+        assert it.asked == ["a", "b", "c"]
+        assert downloads.received.total() < 1.1 * len(LARGE)
+        assert all(it.requester.scores.score(name).backoff is None for name in "abc")
+
+    @pytest.mark.parametrize(("rate", "lost_seconds"), [(100, 4), (10_000, 11)])
+    async def test_a_trickling_peer_loses_its_place(self, it: Peers, rate: int, lost_seconds: int) -> None:
+        downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
+        downloads.peer_rates["a"] = rate
+        giver, seconds = await it.ask()
+        assert giver == "b"
+        assert seconds < lost_seconds + 2
+        await asyncio.sleep(60)  # its backoff has ended
+        await it.ask()
+        assert it.asked == ["a", "b", "b"]
+
+    async def test_a_peer_that_begins_to_trickle_is_compared_with_the_known_rate_of_another(self, it: Peers) -> None:
+        downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
+        await it.ask(preferred=["b"])
+        downloads.peer_rates["a"] = 50_000
+        giver, seconds = await it.ask(preferred=["a"])
+        assert giver == "b"
+        assert seconds < 6
+
+    async def test_other_data_does_not_hide_a_trickle_forever(self, it: Peers) -> None:
+        downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
+        await it.ask(preferred=["b"])
+        downloads.peer_rates["a"], downloads.padding["a"] = 100, 10_000
+        assert (await it.ask(preferred=["a"]))[0] == "b"
+        assert downloads.received["a"] < 1.5 * MAX_COUNTED_BYTES
+
+    async def test_a_peer_that_connects_later_replaces_a_trickling_one(self, it: Peers) -> None:
+        downloads = await self.add_peers(it, "a")
+        downloads.peer_rates["a"] = 3_000
+        asking = asyncio.create_task(it.ask())
+        await asyncio.sleep(20)
+        await it.add("b", LARGE)
+        assert (await asking)[0] == "b"
+
+    async def test_a_peer_whose_trial_was_canceled_is_asked_again_if_the_first_response_is_invalid(
+        self, it: Peers
+    ) -> None:
+        await it.add("a", b"wrong".ljust(len(LARGE)))
+        await self.add_peers(it, "b", link_rate=50_000)
+        assert (await it.ask())[0] == "b"
+        assert it.asked == ["a", "b", "b"]
+
+
+async def test_a_series_of_failures_is_logged_once_with_its_cause(it: Peers, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "agentworld_node.sync.peer_requests")
+    await it.add("a", NotAvailable("broken"))
+    for _ in range(10):
+        with pytest.raises(RequestFailed):
+            await it.ask()
+    await it.add("b", b"right")
+    await it.ask()
+    assert caplog.messages == ["3 requests for ask in a row have failed: broken", "requests for ask succeed again"]

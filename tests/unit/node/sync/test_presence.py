@@ -53,6 +53,24 @@ async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid
     assert presence.members(exclude="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
 
 
+@pytest.mark.parametrize(
+    ("link", "expected"),
+    [
+        pytest.param({"round_trip_ms": 5000}, ["a"], id="queued behind other data"),
+        pytest.param({"is_receiving": True}, ["a"], id="sending a large message"),
+        pytest.param({"round_trip_ms": 250}, [], id="only answering pings"),
+        pytest.param({"round_trip_ms": 9000, "is_receiving": True, "silent_ms": LIVENESS_TIMEOUT_MS}, [], id="silent"),
+    ],
+)
+async def test_a_late_head_is_excused_only_by_a_slow_link(it: Rig, link: dict[str, int], expected: list[str]) -> None:
+    presence = Presence(it.ledger, it.network)
+    await it.peer("peer-a")
+    presence.record_head("peer-a", 5)
+    it.network.link_overrides["peer-a"] = link
+    await asyncio.sleep(LIVENESS_TIMEOUT_MS / 1000 + 2)
+    assert in_step(presence) == expected
+
+
 @pytest.mark.slow
 async def test_the_status_tracks_members_starting_before_the_first_block(tmp_path: Path) -> None:
     material = Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))

@@ -21,6 +21,7 @@ from agentworld_node.sync import signed_set
 from agentworld_node.sync.signed_set import RefusedMessages, SetComparison, SignedSet, SignedSetExchange
 from tests.memory_network import MemoryHub
 from tests.unit.core.membership.worlds import WORLD, statement
+from tests.unit.node.sync.slow_links import SlowDownloads
 from tests.waiting import eventually
 
 
@@ -134,3 +135,12 @@ async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size
         nodes["pa"]._network.request = counting
         assert await nodes["pa"].reconcile("pb") == SetComparison(in_sync=False, missing=10, merged=10)
         assert sum(sent) < 10 * len(encode(common[0])) + 2048
+
+
+async def test_a_trickling_peer_does_not_delay_the_comparison_with_the_others() -> None:
+    sets = {"pa": Signed(), "pb": Signed(*signed("b")), "pc": Signed(*signed("c"))}
+    async with exchanges(sets, Metrics(), by_themselves=True) as made:
+        SlowDownloads(made["pa"]._network).peer_rates["pb"] = 0  # type: ignore[arg-type]
+        for name in ("pb", "pc"):
+            vars(made[name]._network)["publish"] = lambda *_: asyncio.sleep(0)
+        await eventually(lambda: key("c") in sets["pa"].held, pause=1)

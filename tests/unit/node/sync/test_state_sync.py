@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
@@ -10,13 +11,14 @@ import pytest
 
 from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import encode
-from agentworld_core.errors import Busy
+from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import Directory
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
 from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
@@ -31,6 +33,7 @@ from tests.unit.node.material import Material, make_genesis, member, next_epoch,
 from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.unit.node.storage.damage import flip_blob
+from tests.unit.node.sync.slow_links import SlowDownloads
 from tests.waiting import eventually
 
 
@@ -274,3 +277,70 @@ async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None
         assert second.node.ledger.start_height in (6, 9)
         _, entered = registrations(1, prefix="b")
         await world.commit("v1", entered)  # needs the votes of both validators
+
+
+async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(tmp_path: Path, chain: Chain) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        await Provider(chain, 9).join(it, "peer-a")
+        await Provider(chain, 12).join(it, "peer-b")
+        SlowDownloads(it.network).peer_rates["peer-b"] = 1
+        assert await joining(it).start_from_peers()
+        assert it.ledger.height == 9
+
+
+async def test_the_only_offer_is_awaited_however_slow_its_link_is(tmp_path: Path, chain: Chain) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        provider = await Provider(chain, 12).join(it, "peer-a")
+        downloads = SlowDownloads(it.network, link_rate=len(encode(provider.offer)) / 20)
+        starting = asyncio.create_task(joining(it).start_from_peers())
+        await asyncio.sleep(19)
+        downloads.link_rate *= 1000
+        assert await starting
+
+
+async def test_membership_directories_are_fetched_together(tmp_path: Path, chain: Chain) -> None:
+    directories = [chain.genesis.directory]
+    for _ in range(5):
+        directories.append(successor(directories[-1], DirectoryChanges()))
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        provider = await Provider(chain, 12).join(it, "peer-a")
+        assert await joining(it).directories([provider.put(encode(one)) for one in directories[1:]]) == directories
+        assert it.network.counters()["requests_sent"] == 2
+
+
+class TestAddingBlocksWithoutExecution:
+    @pytest.fixture
+    def plain(self) -> Chain:
+        chain = Chain()
+        for _ in range(10):
+            chain.commit()
+        return chain
+
+    async def test_the_results_of_all_blocks_are_fetched_together(
+        self, tmp_path: Path, plain: Chain, chain: Chain
+    ) -> None:
+        async with rig(tmp_path) as it:
+            (await Provider(chain, 12).join(it, "peer-a")).blobs = plain.blobs
+            await joining(it).add(*plain.bundles)
+            assert it.ledger.height == 10
+            snapshots = sum(bundle.block.snapshot_ref is not None for bundle in plain.bundles)
+            assert it.network.counters()["requests_sent"] <= 2 + 2 * snapshots < 10
+
+    async def test_no_results_are_fetched_for_a_forged_block(self, tmp_path: Path, plain: Chain, chain: Chain) -> None:
+        async with rig(tmp_path) as it:
+            provider = await Provider(chain, 12).join(it, "peer-a")
+            provider.blobs = dict(plain.blobs)
+            last, junk = plain.bundles[-1], provider.put(b"junk")
+            forged = dataclasses.replace(last, block=dataclasses.replace(last.block, receipts_root=junk))
+            with pytest.raises(AgentWorldError):
+                await joining(it).add(*plain.bundles[:-1], forged)
+            assert it.ledger.height == 9
+            assert not it.ledger.has_blob(junk)
+
+    async def test_the_blocks_before_a_missing_result_are_committed(self, tmp_path: Path, chain: Chain) -> None:
+        async with rig(tmp_path, Chain(chain.genesis)) as it:
+            provider = await Provider(chain, 12).join(it, "peer-a")
+            del provider.blobs[result_refs(chain.bundles[7].block)[-1].blob_hash]
+            with pytest.raises(AgentWorldError, match="not found"):
+                await joining(it).add(*chain.bundles)
+            assert it.ledger.height == 7

@@ -1,4 +1,4 @@
-"""A node imports wasmtime only when its world has a module."""
+"""A node tries its engine when it starts, and creates its sandbox when its world has a module."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import wasmtime
 
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import ModuleCall
@@ -22,6 +23,18 @@ def test_lazy_sandbox_loads_and_calls_a_module(tmp_path: Path) -> None:
     sandbox.load(artifact, code)
     assert sandbox.has(artifact)
     assert sandbox.call(ModuleCall(artifact=artifact, entry="reduce", input=b"hello", limits=LIMITS)).output == b"hello"
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_a_broken_engine_is_reported_at_the_start(tmp_path, monkeypatch, caplog, is_broken):
+    def fail(_module):
+        raise wasmtime.WasmtimeError("unable to make memory executable")
+
+    if is_broken:
+        monkeypatch.setattr(wasmtime.Module, "serialize", fail)
+    sandbox = LazySandbox(tmp_path)
+    sandbox.check_engine()
+    assert ("MemoryDenyWriteExecute" in sandbox.problem, "cannot run modules" in caplog.text) == (is_broken, is_broken)
 
 
 @pytest.mark.parametrize(

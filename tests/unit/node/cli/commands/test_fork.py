@@ -116,7 +116,7 @@ def test_fork_can_replace_the_seed_and_the_fuel_limit(archive: Path, tmp_path: P
 
 @pytest.mark.parametrize(
     ("fuel_limit", "options", "expected"),
-    [(None, [], 10**7), (None, ["--fuel-limit", 10**9], 10**9), (10**8, [], 10**8)],
+    [(None, [], 10**7), (None, ["--fuel-limit", 10**9], 10**9), (10**8, [], 10**8), (10**13, [], 10**7)],
 )
 def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
     tmp_path: Path, fuel_limit: int | None, options: list[object], expected: int

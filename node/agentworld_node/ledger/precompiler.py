@@ -1,0 +1,71 @@
+"""Compile module code as soon as it is published, on a node that does not vote.
+
+Such a node executes a block only after the validators have committed it. If it first compiled the code in the block
+with the proposal's dry run, it would start when the validators have finished, and fall behind by that time. The result
+only fills the sandbox's caches, so it cannot change the result of a block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.chain import ChainState
+from agentworld_core.messages import ActionEnvelope, BlockBundle
+from agentworld_core.world.actions import parse_payload
+from agentworld_core.world.modules.apply import read_artifact
+from agentworld_core.world.modules.governance import ARTIFACT_PUT
+from agentworld_core.world.state import INSTRUMENTED_CODE, StateDraft, read_rules
+from agentworld_node.ledger.ledger import Ledger
+
+log = logging.getLogger(__name__)
+
+MAX_WAITING = 4
+"""Older uploads are forgotten. A block that needs their code compiles it."""
+
+
+class Precompiler:
+    """Compiles the latest uploads in a thread, one at a time."""
+
+    def __init__(self, ledger: Ledger):
+        self._ledger = ledger
+        self._waiting = deque[ActionEnvelope](maxlen=MAX_WAITING)
+        self._has_work = asyncio.Event()
+
+    def committed(self, bundle: BlockBundle) -> None:
+        """Note the uploads of a block. Only the last piece of each sender can have completed its code."""
+        pieces = {action.actor_id: action for action in bundle.batch.actions if self._is_accepted_upload(action)}
+        if pieces:
+            self._waiting.extend(pieces.values())
+            self._has_work.set()
+
+    def _is_accepted_upload(self, action: ActionEnvelope) -> bool:
+        # A compiling node stays ready for longer while it is behind. A refused action must not extend that time.
+        if action.action_kind != ARTIFACT_PUT:
+            return False
+        receipt = self._ledger.receipt(action.action_id)
+        return receipt is not None and receipt.ok
+
+    async def run(self) -> None:
+        """Compile the code of the noted uploads until canceled."""
+        while True:
+            await self._has_work.wait()
+            self._has_work.clear()
+            while self._waiting:
+                await asyncio.to_thread(_compile, self._ledger.chain, self._waiting.popleft())
+
+
+def _compile(chain: ChainState, piece: ActionEnvelope) -> None:
+    """Load the code that a piece belongs to into the sandbox, if the state has all of it."""
+    if chain.sandbox is None:
+        return
+    rules = read_rules(chain.tree)
+    try:
+        artifact = str(parse_payload(piece, rules=rules)["artifact"])
+        if (code := read_artifact(StateDraft(chain.tree), artifact)) is not None:
+            chain.sandbox.load(artifact, code, instrumented=rules >= INSTRUMENTED_CODE)
+    except AgentWorldError as error:
+        # The dry run of a proposal reports invalid code to its author, and a block that needs the code reports a fault.
+        log.info("did not compile the code of action %s in advance: %s", piece.action_id, error)
