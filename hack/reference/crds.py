@@ -163,6 +163,7 @@ KINDS = (
             AGE,
         ),
         wide=(
+            ("Built by", ".status.builtBy", "Release that built the active version."),
             ("Approval", ".spec.approval", "Whether changes are approved automatically."),
             ("Proposal", ".status.proposal", "Governance proposal for the latest change."),
             MESSAGE,

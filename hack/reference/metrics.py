@@ -40,6 +40,7 @@ def _alert_table() -> str:
         (f"`{rule['alert']}`", rule["labels"]["severity"], rule.get("for", "0m"), _summarize(rule))
         for group in groups
         for rule in group["rules"]
+        if "alert" in rule
     ]
     return table(("Alert", "Severity", "For", "Summary"), rows)
 

@@ -30,10 +30,10 @@ StoredConditions = Mapping[str, Mapping[str, Any]]
 #: Validator (True): The validator is voting, and its pod is ready. A suspended validator has no such condition.
 #: MembershipKey (True): The key is used for signing. The condition is `Unknown` while no node confirms that the key is
 #: trusted, and absent while the World is hibernated.
-#: WorldModule (True): The module that the source describes is active. The condition is absent while the World is
-#: paused or hibernated.
-#: AgentKey (True): Governance has assigned the key, or has banned the agent. If it has, the condition is absent while
-#: the World is paused or hibernated.
+#: WorldModule (True): The module that the source describes is active, and has reached every ready gateway. The
+#: condition is absent while the World is paused or hibernated.
+#: AgentKey (True): Governance has assigned the key or banned the agent, and the change has reached every ready gateway.
+#: Once the change is made, the condition is absent while the World is paused or hibernated.
 READY = "Ready"
 
 #: World (True): The genesis exists. The message contains the genesis hash.
@@ -79,7 +79,8 @@ PAUSED = "Paused"
 FIELDS_EFFECTIVE = "FieldsEffective"
 
 #: World (True): The world can tolerate the loss of one more validator. Suspended and unreachable validators count as
-#: lost, except during a planned restart.
+#: lost, except during a planned restart. While the condition is `True`, its reason tells whether the loss of one
+#: Kubernetes node or zone would stop the world.
 FAULT_TOLERANT = "FaultTolerant"
 
 #: World (True): Every running node enforces the current certificate, tokens and peer settings. The condition exists
@@ -107,6 +108,19 @@ RULES_FAILING = "RulesFailing"
 #: Action: Give players only the role `Player`. See docs/guides/private-state.md.
 #: Event: Warning.
 SECRETS_EXPOSED = "SecretsExposed"
+
+#: WorldModule (False): The active code lacks a security fix. This is only a warning, and the condition is absent
+#: otherwise.
+#: Reason: The release in `status.builtBy` has put its own rule API into the module, and a later one has corrected it.
+#: Action: Rebuild the module. See docs/operations/upgrades.md.
+#: Event: Warning.
+SECURITY_FIX_MISSING = "SecurityFixMissing"
+
+#: AgentKey (False): The agent has had this key before. This is only a warning, and the condition is absent otherwise.
+#: Reason: Every copy of the former key works again, as does any action that it has signed and that was never executed.
+#: Action: Unless you are sure that the key has not leaked, assign a new one.
+#: Event: Warning.
+KEY_REUSED = "KeyReused"
 
 #: Validator (True): The validator has all blocks.
 IN_SYNC = "InSync"
@@ -196,6 +210,11 @@ FORMER_WORLD = "FormerWorld"
 #: Action: Fix the cause in the message. See docs/operations/backup-and-restore.md.
 NOT_RESTORED = "NotRestored"
 
+#: A new world has started, but neither the operator nor a node has been able to check its bucket for a former world
+#: of the same name.
+#: Action: Fix the cause in the message. See docs/operations/backup-and-restore.md.
+BUCKET_UNCHECKED = "BucketUnchecked"
+
 #: The bucket does not accept blocks, does not return pruned blocks, or is missing the keys of a World that was restored
 #: from a key backup.
 #: Action: Check the bucket. If nodes are still uploading older blocks, the condition clears automatically, and
@@ -278,9 +297,26 @@ BLOCKS_LOST = "BlocksLost"
 #: docs/operations/multi-party-worlds.md.
 NO_FAULT_TOLERATED = "NoFaultTolerated"
 
+#: The world survives the loss of any one validator, but not that of the Kubernetes node in the message. That node runs
+#: too many validators, all gateways, or all validators that store the history.
+#: Action: Move a pod to another node. See docs/operations/scaling.md.
+SHARED_NODE = "SharedNode"
+
+#: The world survives the loss of any one Kubernetes node, but not that of the zone in the message.
+#: Action: Move a pod to another zone, if the cluster has enough zones. See docs/operations/scaling.md.
+SHARED_ZONE = "SharedZone"
+
+#: The world survives the loss of any one validator, but the operator cannot tell where all validators run.
+#: Action: Let the operator read Nodes, or give every Kubernetes node a zone label. See docs/operations/scaling.md.
+PLACEMENT_UNKNOWN = "PlacementUnknown"
+
 #: Validators that other parties run are unreachable or behind.
 #: Action: Ask their administrators to bring them back online.
 OTHERS_AWAY = "OthersAway"
+
+#: A validator has no connection to a running validator of another party, and hears of it only through third parties.
+#: Action: Check the addresses, firewalls and NetworkPolicies of both parties.
+PARTY_UNREACHABLE = "PartyUnreachable"
 
 #: This party is new or was removed. It follows the shared world, but does not vote until the other parties have
 #: admitted it.
@@ -462,6 +498,7 @@ BUILDING = "Building"
 BUILD_FAILED = "BuildFailed"
 
 #: The module, or the change of an agent's key, is being uploaded, proposed, checked in a dry run, approved or applied.
+#: It may also be in effect already, and have yet to reach the gateway that the message names.
 DEPLOYING = "Deploying"
 
 #: The proposal has passed its dry run, and `spec.approval` is `Manual`.
@@ -657,6 +694,10 @@ REVOCATION_STALLED = "RevocationStalled"
 #: The leader cannot execute the beat (the periodic timer event), so world time does not advance.
 #: Action: Correct the module that the message names. See docs/operations/sizing.md.
 BEAT_POSTPONED = "BeatPostponed"
+
+#: The WebAssembly engine of a node has failed its test, so the node cannot run modules.
+#: Action: Remove the cause that the message names, and restart the node.
+ENGINE_FAILED = "EngineFailed"
 
 #: A validator has signed conflicting votes.
 #: Action: Revoke its key, and find out who else has access to the key. See docs/operations/auditing.md.

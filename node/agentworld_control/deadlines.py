@@ -174,8 +174,9 @@ def _describe_nodes(observed: ObservedWorld) -> Iterator[str]:
         if status is None:
             yield f"{name}: {observed.explain_silence(name)}"
         elif not status.in_sync:
-            # Omit the number of blocks, which would change the condition on every reconcile.
+            # Omit the number of blocks and the rate, which would change the condition on every reconcile.
             reason = re.sub(r"^\d+ blocks behind", "still fetching blocks", status.sync_reason)
+            reason = reason.partition("; receiving about ")[0]
             yield f"{name}: {reason or 'not in sync'}"
 
 

@@ -45,11 +45,21 @@ _OPTIONAL_HEALTHY_STATUS = {
 """The healthy status of the condition types that only some Worlds have, such as protected or exposed ones."""
 
 
+_WARNING_REASONS = (
+    reasons.ROLLOUT_PENDING,
+    reasons.PROPOSAL_OPEN,
+    reasons.SIGNATURES_MISSING,
+    reasons.SHARED_NODE,
+    reasons.SHARED_ZONE,
+    reasons.PLACEMENT_UNKNOWN,
+)
+"""The reasons with which Progressing or FaultTolerant has its healthy status, although the user has to act."""
+
+
 def is_expected(condition: Mapping[str, Any]) -> bool:
     """Return whether a stored condition of a World is healthy and needs no attention from the user."""
     status = str(condition["status"])
-    # With these reasons Progressing is False, as in a healthy World, although the user has to act.
-    needs_user = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
+    needs_user = condition.get("reason") in _WARNING_REASONS
     return (_HEALTHY_STATUS | _OPTIONAL_HEALTHY_STATUS).get(str(condition["type"]), status) == status and not needs_user
 
 
@@ -107,6 +117,7 @@ _DEGRADED_ORDER = (
     reasons.VOLUME_NEARLY_FULL,
     reasons.STATE_NEARLY_FULL,
     reasons.NOT_BACKED_UP,
+    reasons.BUCKET_UNCHECKED,
     reasons.PROGRESS_DEADLINE_EXCEEDED,
 )
 """The order of reasons within Degraded, most urgent first. Unlisted reasons rank before all of these."""

@@ -22,6 +22,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, false, true, unknown
 from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_control.observed import ObservedWorld
+from agentworld_control.party_links import check_party_links
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
 from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
@@ -136,6 +137,7 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     - nodes with different geneses;
     - lost blocks;
     - missing or invalid keys;
+    - a node whose engine cannot run modules;
     - a postponed beat (the periodic event that advances the world's time);
     - a world state that is close to its size limit;
     - a refused change of members;
@@ -151,6 +153,11 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     ]
     if problems:
         yield reasons.INVALID_KEY, _joined(problems)
+    engine_problems = [
+        f"{name}: {item.engine_problem}" for name, item in sorted(observed.statuses.items()) if item.engine_problem
+    ]
+    if engine_problems:
+        yield reasons.ENGINE_FAILED, _joined(engine_problems)
     if beat_problems := sorted({item.beat_problem for item in observed.statuses.values() if item.beat_problem}):
         yield (
             reasons.BEAT_POSTPONED,
@@ -266,6 +273,7 @@ def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
             " to bring them back online"
         )
         yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, message)
+    yield from check_party_links(observed.statuses.values(), observed.membership.elsewhere)
     if risk_message := _joined(risk_warnings(observed.membership.in_force)):
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, risk_message)
 
@@ -280,12 +288,7 @@ def check_fault_tolerance(observed: ObservedWorld, quorum: Sequence[Condition]) 
     if quorum:
         yield dataclasses.replace(quorum[0], type=reasons.FAULT_TOLERANT)
         return
-    restarting = [
-        node.node_id
-        for node in observed.validators
-        if node.name in observed.restarting and not observed.is_suspended(node)
-    ]
-    counted = {*observed.present, *restarting}
+    counted = observed.present_or_restarting
     away = [member.member_id for member in observed.directory.members if member.member_id not in counted]
     weights = [member.weight for member in observed.directory.members if member.member_id in counted]
     if away and sum(weights) - max(weights, default=0) < quorum_weight(observed.directory):

@@ -74,6 +74,12 @@ class ObservedWorld(Observation):
         return sorted({*remote, *(node.node_id for node in self.validators if self.can_vote(node))})
 
     @property
+    def present_or_restarting(self) -> set[str]:
+        """The IDs of the members that count for fault tolerance: they can vote, or are in a planned restart."""
+        restarting = [node for node in self.validators if node.name in self.restarting and not self.is_suspended(node)]
+        return {*self.present, *(node.node_id for node in restarting)}
+
+    @property
     def available(self) -> list[str]:
         """The IDs of the members to show as available: they can vote, or would be able to if there were a quorum.
 
@@ -216,11 +222,16 @@ class ObservedWorld(Observation):
         return [name for name in self.listeners if key_id not in self._confirmed.get(name, ())]
 
     def behind_directory(self) -> list[str]:
-        """Return the names of the nodes that should be running and have not reported the latest directory epoch."""
+        """Return the names of the nodes that should be running and do not use the latest directory yet.
+
+        A node reports the directory of its next block. If that directory raises the protocol version, the node refuses
+        the actions of the new version until it has executed that block.
+        """
         epoch = self.directory.epoch if self.directory else 0
-        return [
-            name for name in self.listeners if name not in self.statuses or self.statuses[name].directory.epoch < epoch
+        current = [
+            name for name, item in self.statuses.items() if item.directory.epoch >= epoch and not item.upgrade_due
         ]
+        return [name for name in self.listeners if name not in current]
 
     @property
     def comparison(self) -> NodeStatus | None:

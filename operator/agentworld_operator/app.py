@@ -23,7 +23,7 @@ from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.terminal import visible
 from agentworld_operator.controller import Controller
-from agentworld_operator.errors import KubernetesError
+from agentworld_operator.errors import UNREACHABLE_REMEDY, KubernetesError
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.kube import OWN_KINDS, connect
 from agentworld_operator.monitoring import build_app
@@ -165,6 +165,8 @@ async def _check(settings: Settings) -> int:
                 except KubernetesError as error:
                     failures += 1
                     _print_line(f"{kind}: failed to list resources {where}: {_explain_list_error(error)}")
+                    if error.status == 0:
+                        return EXIT_FAILED  # each further request would wait for its timeout too
                 else:
                     _print_line(f"{kind}: {len(resources)} {where}")
     finally:
@@ -178,7 +180,9 @@ def _print_line(text: str) -> None:
 
 
 def _explain_list_error(error: KubernetesError) -> str:
-    """Return the message for a failed list request, with a hint if the CRDs or RBAC permissions are missing."""
+    """Return the message for a failed list request, with a hint at the Helm value that may be wrong."""
+    if error.status == 0:
+        return f"{error.message}; {UNREACHABLE_REMEDY}"
     if error.status == 404:
         return (
             "the API server does not recognize this kind; install the custom resource definitions (Helm value"

@@ -405,6 +405,16 @@ class Controller:
         return sum(scope.watch_events for scope in self.scopes.values())
 
     @property
+    def cached_worlds(self) -> dict[str, Object]:
+        """All Worlds in the cache, by ``namespace/name``, whether or not this operator manages them."""
+        return {
+            f"{namespace}/{name}": world
+            for namespace, names in self._known.items()
+            for name in names
+            if (world := self.caches.objects.get("World", namespace, name)) is not None
+        }
+
+    @property
     def outcomes(self) -> dict[str, Outcome]:
         """The last successful reconcile of each existing World that this operator manages, by ``namespace/name``."""
         return {name: world.outcome for name, world in self._led.items() if world.outcome and world.outcome.exists}

@@ -7,6 +7,11 @@ from agentworld_core.errors import AgentWorldError
 LASTING_REJECTIONS = 3
 """The number of rejections in a row that show a missing permission. An API server that is starting answers 403 too."""
 
+UNREACHABLE_REMEDY = (
+    "a NetworkPolicy probably blocks the connection. The Helm value networkPolicy.apiServerPorts must include the port"
+    " that `kubectl get endpointslice kubernetes -n default` shows, and any networkPolicy.apiServerTo its addresses"
+)
+
 
 class KubernetesError(AgentWorldError):
     """A request to the API server failed. ``status`` is the HTTP status code, or 0 if there was no response."""
@@ -59,6 +64,15 @@ class NotLeading(WriteBlocked):
 
 class NeedsFreshRead(WriteBlocked):
     """A reconcile that reads from the cache wants to change something, and must start again from the API server."""
+
+
+def choose_remedy(error: Exception, *, if_rejected: str) -> str:
+    """Return the advice for a request that keeps failing. Only a rejection points to a missing CRD or permission."""
+    if not isinstance(error, KubernetesError):
+        return "check that no proxy answers in place of the API server"
+    if error.status == 0:
+        return UNREACHABLE_REMEDY
+    return if_rejected if error.status in (401, 403, 404) else "check the health and the log of the API server"
 
 
 def describe_error(error: Exception) -> str:

@@ -13,6 +13,8 @@ from contextvars import ContextVar
 
 import aiohttp
 
+from agentworld_operator.errors import WriteBlocked
+
 _CHECK: ContextVar[Callable[[], None] | None] = ContextVar("fence", default=None)
 
 
@@ -34,11 +36,16 @@ def check_fence() -> None:
 
 
 def fence_requests() -> aiohttp.TraceConfig:
-    """Return an aiohttp trace config that runs the fence check before every request other than a GET."""
+    """Return an aiohttp trace config that runs the fence check before every request other than a GET.
+
+    It refuses to open a WebSocket from a fenced context, because the messages on a socket would pass no check.
+    """
 
     async def before_sending(
         _session: object, _context: object, request: aiohttp.TraceRequestHeadersSentParams
     ) -> None:
+        if aiohttp.hdrs.UPGRADE in request.headers and _CHECK.get() is not None:
+            raise WriteBlocked(f"a reconcile must not open a WebSocket to {request.url.host}; send HTTP requests")
         if request.method != "GET":
             check_fence()
 

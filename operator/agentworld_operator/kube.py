@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
+from urllib.parse import urlsplit
 
 import aiohttp
 from kubernetes.aio import client, config
@@ -21,6 +22,7 @@ from kubernetes.aio.client.exceptions import ApiException
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import API_VERSION
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.resources.objects import MANAGER, Object, name_of
@@ -173,6 +175,13 @@ class ApiClient:
     timeout_seconds: float = 20
     requests: Counter[str] = dataclasses.field(default_factory=Counter)
 
+    @property
+    def server(self) -> str:
+        """The host and the port of the API server, as messages name them."""
+        url = urlsplit(self.connection.configuration.host)
+        address = url.netloc.rpartition("@")[2]
+        return address if url.port else f"{address}:{80 if url.scheme == 'http' else 443}"
+
     async def close(self) -> None:
         """Close the connections to the API server."""
         await self.connection.close()
@@ -222,12 +231,12 @@ class ApiClient:
         )
         accept = _METADATA if query.metadata_only else _JSON
         timeout = aiohttp.ClientTimeout(total=None, sock_read=WATCH_SILENCE_SECONDS)
-        with _translate_errors("GET", path):
+        with _translate_errors("GET", path, server=self.server):
             async with asyncio.timeout(self.timeout_seconds):
                 response = await self._open("GET", path, timeout, query=parameters, accept=accept)
             async with response:
-                async for line in _read_lines(response.content):
-                    event = json.loads(line)
+                async for line in read_lines(response.content):
+                    event = decode_json(line)
                     if event["type"] == "ERROR":
                         raise _error_from_response("GET", path, event["object"]["code"], json.dumps(event["object"]))
                     yield event["type"], event["object"]
@@ -284,12 +293,12 @@ class ApiClient:
 
     async def _request(self, method: str, path: str, **options: Any) -> Object:
         """Send one request with the options of ``_send``, and return the parsed JSON response."""
-        parsed = json.loads(await self._send(method, path, **options))
+        parsed = decode_json(await self._send(method, path, **options))
         return parsed if isinstance(parsed, dict) else {}
 
     async def _send(self, method: str, path: str, **options: Any) -> bytes:
         """Send one request with the options of ``_open``, and return the response body."""
-        with _translate_errors(method, path):
+        with _translate_errors(method, path, server=self.server):
             # The client's own timeout covers only one attempt, and it retries whenever a response asks it to. The outer
             # timeout limits the total time.
             async with asyncio.timeout(self.timeout_seconds):
@@ -320,17 +329,18 @@ class ApiClient:
 
 
 @contextlib.contextmanager
-def _translate_errors(method: str, path: str) -> Iterator[None]:
+def _translate_errors(method: str, path: str, *, server: str) -> Iterator[None]:
     """Raise KubernetesError for any failure or timeout of a request."""
     try:
         yield
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
-        raise KubernetesError(f"{method} {path}: no response from the API server ({error})", status=0) from error
+        message = f"{method} {path}: no response from the API server at {server} ({str(error) or 'timed out'})"
+        raise KubernetesError(message, status=0) from error
     except ApiException as error:
         raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
 
 
-async def _read_lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:
+async def read_lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:
     """Yield the complete lines of a response, however long they are, until it ends or falls silent."""
     rest = b""
     with contextlib.suppress(aiohttp.SocketTimeoutError):
@@ -345,7 +355,7 @@ def _error_from_response(method: str, path: str, status: int, body: str) -> Kube
     reason, message = "", body
     # A proxy may respond with something other than a Status object. The response body is then the message.
     with contextlib.suppress(ValueError):
-        parsed = json.loads(body)
+        parsed = decode_json(body)
         if isinstance(parsed, dict):
             reason, message = str(parsed.get("reason", "")), str(parsed.get("message", body))
     message = f"{method} {path}: {message[:1000]}"

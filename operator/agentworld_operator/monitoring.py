@@ -10,16 +10,63 @@ from prometheus_client import generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from prometheus_client.metrics_core import Metric
 
+from agentworld_control.conditions import RECONCILE_FAILED, UNKNOWN
+from agentworld_control.health import mark_unobserved
 from agentworld_operator.controller import Controller
+from agentworld_operator.resources.objects import is_deleting
+from agentworld_operator.resources.status import conditions_of
 
 # The samples of a metric that has labels, as (labels, value) pairs.
 Series = list[tuple[dict[str, str], float]]
+
+
+def _is_leader(controller: Controller) -> bool:
+    """Return whether this replica is elected and has tried to list the Worlds of every watched namespace.
+
+    The alerting rules take a World that the leader does not report for deleted, so the lists must come first.
+    """
+    has_listed = all(scope.kinds or scope.error for scope in controller.scopes.values())
+    return controller.leadership.election.term is not None and has_listed and controller.caches.has_listed.is_set()
+
+
+def _world_conditions(controller: Controller) -> Series:
+    """Return a sample for each stored condition of each World, or nothing on a standby.
+
+    A new leader reports all Worlds at once, long before it has reconciled the last one. Until then, a stored status may
+    still say Ready for a World that failed together with the previous leader, so its healthy conditions are Unknown.
+    """
+    if not _is_leader(controller):
+        return []
+    failing = {name for name, reason in controller.degraded_reasons.items() if reason == RECONCILE_FAILED}
+    checked = controller.outcomes.keys() - failing
+    series: Series = []
+    for name, world in sorted(controller.cached_worlds.items()):
+        stored = {} if is_deleting(world) else conditions_of(world)
+        unchecked = set() if name in checked else {condition.type for condition in mark_unobserved(stored, "")}
+        for kind, row in stored.items():
+            status = UNKNOWN if kind in unchecked else str(row.get("status"))
+            series.append(({"world": name, "condition": kind, "status": status, "reason": str(row.get("reason"))}, 1))
+    return series
+
 
 METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
     "agentworld_operator_worlds": (
         "gauge",
         "Number of Worlds that this operator manages",
         lambda controller: len(controller.outcomes),
+    ),
+    "agentworld_operator_leader": (
+        "gauge",
+        "1 if this replica is the elected leader and has listed the Worlds, otherwise 0",
+        lambda controller: int(_is_leader(controller)),
+    ),
+    "agentworld_operator_world_condition": (
+        "gauge",
+        (
+            "1 for each condition of each World, by world, condition, status and reason. Only the leader reports it. "
+            "A condition that depends on the nodes is Unknown instead of True until this leader has checked them"
+        ),
+        _world_conditions,
     ),
     "agentworld_operator_degraded": (
         "gauge",

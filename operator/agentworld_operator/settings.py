@@ -35,6 +35,12 @@ class Settings:
     lease_name: str = ""
     image: Image = DEFAULT_IMAGE
     api_server_ports: tuple[int, ...] = API_SERVER_PORTS
+    api_server_to: tuple[Mapping[str, Any], ...] = ()
+    """The addresses of the API server, as NetworkPolicyPeers. An empty tuple means any address."""
+    object_store_ports: tuple[int, ...] | None = None
+    """The ports on which the operator's own NetworkPolicy lets it reach buckets, or None if it has no policy."""
+    object_store_to: tuple[Mapping[str, Any], ...] = ()
+    """The addresses to which that policy limits these ports, as NetworkPolicyPeers. An empty tuple means any."""
     node_readers: tuple[Mapping[str, Any], ...] = ()
     identity_grants: tuple[IdentityGrant, ...] = ()
     log_level: str = "info"
@@ -69,7 +75,7 @@ def installation_of(identity: str) -> str:
 
 def settings_from(environment: Mapping[str, str]) -> Settings:
     """Parse the settings from environment variables. Raise InvalidField, naming the variable, for an invalid value."""
-    namespaces = tuple(part.strip() for part in environment.get("WATCH_NAMESPACES", "").split(",") if part.strip())
+    namespaces = _split(environment, "WATCH_NAMESPACES")
     for namespace in namespaces:
         if not is_id(namespace):
             raise InvalidField(
@@ -96,8 +102,15 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
             reference=environment.get("NODE_IMAGE", "") or DEFAULT_IMAGE.reference,
             pull_policy=environment.get("NODE_IMAGE_PULL_POLICY", "") or DEFAULT_IMAGE.pull_policy,
             user_id=_node_user_id(environment),
+            # The API server accepts any name here, so a malformed one must not keep the operator from starting.
+            pull_secrets=tuple(dict.fromkeys(_split(environment, "NODE_IMAGE_PULL_SECRETS"))),
         ),
         api_server_ports=_parse_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
+        api_server_to=_parse_peers(environment, "API_SERVER_TO"),
+        object_store_ports=(
+            _parse_ports(environment, "OBJECT_STORE_PORTS") if "OBJECT_STORE_PORTS" in environment else None
+        ),
+        object_store_to=_parse_peers(environment, "OBJECT_STORE_TO"),
         node_readers=_parse_peers(environment, "NODE_READERS"),
         identity_grants=parse_grants(environment.get(GRANTS_VARIABLE, "")),
         log_level=level,
@@ -113,9 +126,14 @@ def _node_user_id(environment: Mapping[str, str]) -> int | None:
     return _parse_int(environment, "NODE_USER_ID", USER_ID, minimum=1, maximum=2**31 - 1)
 
 
+def _split(environment: Mapping[str, str], name: str) -> tuple[str, ...]:
+    """Return the non-empty items of the comma-separated variable ``name``."""
+    return tuple(part.strip() for part in environment.get(name, "").split(",") if part.strip())
+
+
 def _parse_ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
     """Parse the variable ``name`` as comma-separated TCP ports. Return an empty tuple if it is unset."""
-    texts = [part.strip() for part in environment.get(name, "").split(",") if part.strip()]
+    texts = _split(environment, name)
     if not all(text.isdecimal() and 0 < int(text) <= 65_535 for text in texts):
         raise InvalidField(
             "is not a valid list of ports",

@@ -2,7 +2,8 @@
 
 kopf provides only these watches and their authentication. Its change handlers, its state in annotations, its finalizers
 and its Events are not used. One kopf instance serves all watched namespaces. It runs in its own thread and event loop,
-and is restarted with backoff whenever it exits.
+and is restarted with backoff whenever it exits. Its requests pass through ``watch_requests``, which starts each watch
+from the cache's list, and keeps one bad object or kind from stopping the others.
 """
 
 from __future__ import annotations
@@ -16,12 +17,14 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
+import aiohttp
 import kopf
 
 from agentworld_core.backoff import Backoff
 from agentworld_core.manifests.resources import GROUP
 from agentworld_operator.controller import Controller
-from agentworld_operator.kube import KINDS, OWN_KINDS, PAGE_SIZE, WATCH_SILENCE_SECONDS, in_cluster, server_address
+from agentworld_operator.kube import KINDS, OWN_KINDS, WATCH_SILENCE_SECONDS, in_cluster, server_address
+from agentworld_operator.watch_requests import PrepareWatch, WatchRequests
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +44,10 @@ async def watch_forever(controller: Controller) -> None:
     def on_event(kind: str, event: str, obj: dict[str, Any]) -> None:
         loop.call_soon_threadsafe(controller.on_event, kind, event, obj)
 
+    async def prepare_watch(kind: str, namespace: str | None) -> str:
+        work = controller.scopes[namespace].prepare_watch(kind)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+
     while True:
         # Wait for a successful list. If the CRDs are not installed when kopf starts, it never watches them.
         await caches.has_listed.wait()
@@ -50,10 +57,9 @@ async def watch_forever(controller: Controller) -> None:
         kinds = [
             kind for kind in OWN_KINDS if not all(scope.rejection_of(kind) for scope in controller.scopes.values())
         ]
+        run_kopf = functools.partial(_run_kopf, watch_registry(on_event, prepare_watch, kinds), namespaces)
         try:
-            await _run_until_set(
-                caches.restart_watches, _run_in_thread(functools.partial(_run_kopf, on_event, namespaces, kinds=kinds))
-            )
+            await _run_until_set(caches.restart_watches, _run_in_thread(run_kopf))
         except Exception as error:  # noqa: BLE001 - the watches must restart after any error
             log.warning("the watches of the custom resources failed: %s: %s", type(error).__name__, error)
         if loop.time() - started_at > 2 * MAX_BACKOFF_SECONDS:
@@ -76,13 +82,13 @@ async def _run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) 
         task.result()
 
 
-async def _run_kopf(on_event: OnEvent, namespaces: Sequence[str], *, kinds: Sequence[str]) -> None:
+async def _run_kopf(registry: kopf.OperatorRegistry, namespaces: Sequence[str]) -> None:
     """Run kopf on these namespaces, or else on the whole cluster, until the first of its tasks exits.
 
     ``kopf.operator`` is not used because it would then wait for the remaining tasks, which may never finish.
     """
     tasks = await kopf.spawn_tasks(
-        registry=watch_registry(on_event, kinds),
+        registry=registry,
         settings=watch_settings(),
         standalone=True,
         clusterwide=not namespaces,
@@ -126,7 +132,9 @@ async def _run_in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         raise
 
 
-def watch_registry(on_event: OnEvent, own_kinds: Sequence[str] = OWN_KINDS) -> kopf.OperatorRegistry:
+def watch_registry(
+    on_event: OnEvent, prepare_watch: PrepareWatch, own_kinds: Sequence[str] = OWN_KINDS
+) -> kopf.OperatorRegistry:
     """Build a kopf registry with a login handler, and one handler per watched kind that calls ``on_event``."""
     registry = kopf.OperatorRegistry()
 
@@ -135,20 +143,39 @@ def watch_registry(on_event: OnEvent, own_kinds: Sequence[str] = OWN_KINDS) -> k
 
         @kopf.on.event(group, version, KINDS[kind].plural, registry=registry, id=f"event-{kind}")
         async def forward_event(event: Any, **_: Any) -> None:
-            on_event(kind, str(event.get("type") or ""), {"kind": kind, **event["object"]})
+            on_event(kind, event["type"], {"kind": kind, **event["object"]})
 
     for kind in own_kinds:
         watch(kind)
 
+    previous: kopf.ConnectionInfo | None = None
+
     @kopf.on.login(registry=registry)
-    def login(**arguments: Any) -> kopf.ConnectionInfo | None:
-        if in_cluster():
-            connection = kopf.login_with_service_account(**arguments)
-            # Connect by IP address, like the operator's API client, so that the watches do not depend on DNS.
-            return connection and dataclasses.replace(connection, server=server_address())
-        return kopf.login_with_kubeconfig(**arguments)
+    async def login(**arguments: Any) -> kopf.AiohttpSession | None:
+        nonlocal previous
+        connection = _load_credentials(**arguments)
+        # kopf logs in again after each 401. With the same credentials, it would repeat that without a pause.
+        if connection is None or connection == previous:
+            return None
+        previous = connection
+        session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, ssl=connection.as_ssl_context()),
+            headers=connection.as_http_headers(),
+            proxy=connection.proxy_url,
+            trust_env=connection.trust_env,
+            middlewares=[WatchRequests(prepare_watch)],
+        )
+        return kopf.AiohttpSession(server=connection.server, aiohttp_session=session)
 
     return registry
+
+
+def _load_credentials(**arguments: Any) -> kopf.ConnectionInfo | None:
+    if in_cluster():
+        connection = kopf.login_with_service_account(**arguments)
+        # Connect by IP address, like the operator's API client, so that the watches do not depend on DNS.
+        return connection and dataclasses.replace(connection, server=server_address())
+    return kopf.login_with_kubeconfig(**arguments)
 
 
 class _NoDiffBase(kopf.DiffBaseStorage):
@@ -187,7 +214,8 @@ def watch_settings() -> kopf.OperatorSettings:
     settings.persistence.diffbase_storage = _NoDiffBase()
     settings.watching.server_timeout = 3_600
     settings.watching.inactivity_timeout = WATCH_SILENCE_SECONDS
-    settings.watching.chunk_size = PAGE_SIZE
+    # kopf then sends no lists. ``watch_requests`` answers its request for the initial events.
+    settings.watching.initial_streaming = True
     # A worker keeps its last event in memory until it ends.
     settings.queueing.idle_timeout = 0.1
     settings.networking.error_backoffs = _RetryForever()

@@ -24,6 +24,7 @@ from agentworld_control.proposals.plan import (
     can_be_applied,
     describe_open_limit,
     dry_run_errors,
+    dry_run_warning,
     is_ours,
     is_vetoed,
     supersede,
@@ -43,6 +44,9 @@ CHANGE = "agent_keys"
 CHANGES_FILE = "agent-keys.json"
 """The file from which the holder of an offline key creates a proposal."""
 
+_REUSE_WARNING = "has used this key before"
+"""A part of the kernel's warning, which has no code. Its wording is fixed, because it is hashed into blocks."""
+
 _Entries = Mapping[str, Value]
 """The content of the change ``agent_keys``: a public key or None, by agent ID."""
 
@@ -55,11 +59,17 @@ class KeyChange(Instructions):
     request: Request
     agent: AgentView
     detail: str = ""  #: the cause of a refusal or rejection
+    reuse_warning: str = ""  #: the dry run's warning that the agent has had the key before
 
     @property
     def is_done(self) -> bool:
         """Whether the change is in effect."""
         return self.reason in (reasons.KEY_ASSIGNED, reasons.AGENT_BANNED)
+
+    @property
+    def done_height(self) -> int | None:
+        """The height at which the change came into effect, or None if it is not in effect."""
+        return self.request.since_height if self.is_done else None
 
 
 @dataclass(frozen=True)
@@ -76,6 +86,9 @@ def classify(request: Request, agent: AgentView, *, followed: ProposalRecord | N
     if followed is not None and followed.tick != request.proposal_height:
         followed = None
     state = KeyChange(reason=reasons.DEPLOYING, request=request, agent=agent)
+    warning = "" if followed is None else dry_run_warning(followed, f"changes.{CHANGE}.{request.agent_id}")
+    if _REUSE_WARNING in warning:
+        state = replace(state, reuse_warning=warning)
     was_applied = followed is not None and followed.state == APPLIED
     decided_height = 0 if agent.key is None else agent.key.height
     if agent.fulfills(request):
@@ -87,7 +100,7 @@ def classify(request: Request, agent: AgentView, *, followed: ProposalRecord | N
     # After a restore to a height before the change, the latest decision is an earlier one.
     is_overridden = request.since_height is not None and request.since_height < decided_height
     if is_overridden or was_applied:
-        return replace(state, reason=reasons.DRIFTED)
+        return replace(state, reason=reasons.DRIFTED, reuse_warning="")
     if followed is not None and is_vetoed(followed):
         return replace(state, reason=reasons.PROPOSAL_REJECTED, detail=followed.reason)
     return replace(state, request=replace(request, since_height=None))

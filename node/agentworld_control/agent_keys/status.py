@@ -10,6 +10,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.plan import CHANGE, CHANGES_FILE, KeyChange
 from agentworld_control.agent_keys.requests import Request
 from agentworld_control.conditions import READY, Condition, false, serialize_conditions, true
+from agentworld_control.proposals.serving import GatewayWait
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked, describe_wait, local_conditions
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 
@@ -23,17 +24,26 @@ _STALLED_MESSAGES = {
 
 
 def local_status(
-    outcome: KeyChange | Blocked, request: Request, *, previous: Mapping[str, Any], now_ms: int
+    outcome: KeyChange | Blocked,
+    request: Request,
+    *,
+    previous: Mapping[str, Any],
+    now_ms: int,
+    wait: GatewayWait | None = None,
 ) -> dict[str, Any]:
     """Return the status of a local AgentKey that replaces ``previous``. They are equal if nothing has changed."""
     is_stalled = outcome.stalled if isinstance(outcome, Blocked) else outcome.reason in _STALLED_MESSAGES
-    found = local_conditions(ready_condition(outcome), is_stopped=is_stopped(outcome, request), is_stalled=is_stalled)
+    ready = ready_condition(outcome, wait=wait)
+    found = local_conditions(ready, is_stopped=is_stopped(outcome, request), is_stalled=is_stalled)
+    found += reuse_conditions(outcome, request, previous)
     before = {row["type"]: row for row in previous.get("conditions") or ()}
     rows = serialize_conditions(found, before, now_ms=now_ms)
-    return {**key_fields(outcome, request, previous), "conditions": rows}
+    return {**key_fields(outcome, request, previous, wait=wait), "conditions": rows}
 
 
-def key_fields(outcome: KeyChange | Blocked, request: Request, previous: Mapping[str, Any]) -> dict[str, Any]:
+def key_fields(
+    outcome: KeyChange | Blocked, request: Request, previous: Mapping[str, Any], *, wait: GatewayWait | None = None
+) -> dict[str, Any]:
     """Return the fields of a status other than its conditions. A blocked request keeps its progress."""
     fields: dict[str, Any] = {"registered": previous.get("registered")}
     if isinstance(outcome, KeyChange):
@@ -44,6 +54,7 @@ def key_fields(outcome: KeyChange | Blocked, request: Request, previous: Mapping
         "checkpoint": request.checkpoint,
         "sinceHeight": request.since_height,
         "proposal": request.proposal or None,
+        "progressDeadline": None if wait is None else wait.deadline,
     }
     return {name: value for name, value in fields.items() if value is not None}
 
@@ -53,16 +64,29 @@ def is_stopped(outcome: KeyChange | Blocked, request: Request) -> bool:
     return outcome.reason in SUSPENDED_REASONS and request.since_height is not None
 
 
-def ready_condition(outcome: KeyChange | Blocked) -> Condition:
+def ready_condition(outcome: KeyChange | Blocked, *, wait: GatewayWait | None = None) -> Condition:
     """Return the condition Ready of an AgentKey."""
     if isinstance(outcome, Blocked):
         return false(READY, outcome.reason, outcome.message)
     message = _describe(outcome)
+    if wait is not None:
+        return wait.hold_back(true(READY, outcome.reason, message))
     if not outcome.agent.has_registered:
         hint = describe_unregistered(outcome.request.agent_id)
         # The message of a pending change may end with a command.
         message = f"{message}; {hint}" if outcome.is_done else f"{hint}; {message}"
     return true(READY, outcome.reason, message) if outcome.is_done else false(READY, outcome.reason, message)
+
+
+def reuse_conditions(outcome: KeyChange | Blocked, request: Request, previous: Mapping[str, Any]) -> list[Condition]:
+    """Return the condition KeyReused if it applies. A blocked request keeps it until its key is edited."""
+    kind = reasons.KEY_REUSED
+    if isinstance(outcome, KeyChange):
+        remedy = "Unless you are sure that the key has not leaked, set spec.publicKey to a new one"
+        return [true(kind, kind, f"{outcome.reuse_warning}. {remedy}")] if outcome.reuse_warning else []
+    if previous.get("checkpoint") != request.checkpoint:
+        return []
+    return [true(kind, kind, row["message"]) for row in previous.get("conditions") or () if row["type"] == kind]
 
 
 def describe_unregistered(agent_id: str) -> str:

@@ -8,11 +8,13 @@ the decoder limits and validates everything that it reads.
 from __future__ import annotations
 
 import base64
+import functools
 import json
 import zlib
 from collections.abc import Mapping
 
 from agentworld_client.governance import manifest_for
+from agentworld_control.modules.provenance import release_of
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -52,6 +54,11 @@ class BuiltModule:
     def module_id(self) -> str:
         """The ID that the manifest declares."""
         return str(self.manifest["module_id"])
+
+    @functools.cached_property
+    def built_by(self) -> str:
+        """The release that has built the module from Python, or an empty string for other WebAssembly."""
+        return release_of(self.code)
 
 
 def source_hash(files: Mapping[str, bytes], entry: str, parameters: Mapping[str, object]) -> str:

@@ -26,6 +26,8 @@ class Checkpoint:
     refused_attempt: str = ""  #: the fingerprint of the actions that the world refused
     refusal_code: str = ""
     refusal: str = ""
+    inspected_version: str = ""  #: an active version other than the desired one, whose code has been read
+    inspected_release: str = ""  #: the release that has built it
 
     def encode(self) -> str:
         """Return the checkpoint as JSON."""
@@ -35,6 +37,22 @@ class Checkpoint:
 def revision_of(resource: WorldModule, source_hash: str) -> str:
     """Return the revision that a WorldModule asks for. A new revision overrides drift and a rejection."""
     return source_hash + resource.metadata.annotations.get(REAPPLY_ANNOTATION, "")
+
+
+def requests_rebuild(resource: WorldModule, *, checkpoint: str, built_revision: str = "") -> bool:
+    """Return whether the reapply annotation has a value that has been neither built nor deployed.
+
+    ``built_revision`` is the revision of the stored build, if known. Releases up to 0.3.0 have kept the value only in
+    the checkpoint. A value that they have served must not start a build after an upgrade.
+    """
+    value = resource.metadata.annotations.get(REAPPLY_ANNOTATION)
+    if not value or value == built_revision[len(EMPTY_HASH) :]:
+        return False
+    try:
+        deployed_revision = parse_checkpoint(checkpoint).revision.partition("/")[2]
+    except InvalidField:
+        return bool(built_revision)  # the deployment reports the damage
+    return value != deployed_revision[len(EMPTY_HASH) :]
 
 
 def is_same_revision(stored: str, requested: str) -> bool:
@@ -64,7 +82,9 @@ def parse_checkpoint(text: str) -> Checkpoint:
             refused_attempt=str(stored["refused_attempt"]),
             refusal_code=str(stored["refusal_code"]),
             refusal=str(stored["refusal"]),
+            inspected_version=str(stored.get("inspected_version", "")),
+            inspected_release=str(stored.get("inspected_release", "")),
         )
-    except (ValueError, TypeError, KeyError) as error:
+    except (ValueError, TypeError, KeyError, RecursionError) as error:
         remedy = "delete the record that contains it, which deploys the module again and overwrites drift"
         raise InvalidField("is damaged", field="deployment checkpoint", value=text, remedy=remedy) from error

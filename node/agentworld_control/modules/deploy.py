@@ -15,7 +15,8 @@ from agentworld_client.proposal_diff import changes_for_clients
 from agentworld_control.conditions import DRIFTED
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision, parse_checkpoint
-from agentworld_control.modules.ledger import Target, read_ledger
+from agentworld_control.modules.ledger import LedgerView, Target, read_ledger, read_module
+from agentworld_control.modules.lost_build import find_lost_build
 from agentworld_control.modules.plan import Deployment, plan_deployment
 from agentworld_control.proposals.plan import Action, attempt_fingerprint
 from agentworld_control.proposals.submit import Submitter
@@ -42,12 +43,24 @@ async def deploy_module(
     checkpoint: str = "",
     save: Save | None = None,
     prefix: str = AGENT_PREFIX,
+    save_build: Callable[[BuiltModule], Awaitable[object]] | None = None,
+    known_version: str = "",
 ) -> Deployment:
     """Activate a module, or get as close as the governance keys in ``signers`` allow. With ``manual``, never approve.
 
     ``checkpoint`` is the text that was last passed to ``save``, which must store it durably. Drift and a rejection stop
     the deployment until ``revision`` changes. Errors of the gateway are raised, and refusals are part of the result.
+
+    With ``save_build``, an earlier build of the same revision takes the place of ``module``, and is passed to that
+    function. See ``find_lost_build``, which also explains ``known_version``.
     """
+    if save_build is not None:
+        lost = await find_lost_build(
+            client, module, revision=revision, checkpoint=parse_checkpoint(checkpoint), known_version=known_version
+        )
+        if lost is not None:
+            await save_build(lost)
+            module = lost
     target = Target(module_id=module.module_id, module=module)
     revision = f"{module.manifest['wasm_hash']!s}/{revision}"
     return await _converge(
@@ -101,6 +114,7 @@ async def _converge(
         if view.changes and checkpoint.compared_base != view.base and plan.deployment.reason != DRIFTED:
             lines = await changes_for_clients(client, view.changes, code=target.module.code if target.module else b"")
             checkpoint = replace(checkpoint, for_clients=_shorten(lines), compared_base=view.base)
+        built_by, checkpoint = await _find_release(client, target, view, checkpoint)
         if checkpoint.encode() != stored:
             stored = checkpoint.encode()
             if save is not None:
@@ -108,13 +122,28 @@ async def _converge(
         # The same plan comes up again if the node that answered has not yet seen the block with these actions.
         if not plan.actions or plan.actions in submitted:
             for_clients = () if plan.deployment.reason == DRIFTED else checkpoint.for_clients
-            return replace(plan.deployment, proposal=checkpoint.proposal, for_clients=for_clients, checkpoint=stored)
+            state = replace(plan.deployment, built_by=built_by, proposal=checkpoint.proposal)
+            return replace(state, for_clients=for_clients, checkpoint=stored)
         submitted.append(plan.actions)
         checkpoint = replace(checkpoint, refused_attempt="", refusal_code="", refusal="")
         if refusal := await submitter.submit(plan.actions, world_id=view.world_id):
             attempt = attempt_fingerprint(view, plan.actions, view.preconditions)
             checkpoint = replace(checkpoint, refused_attempt=attempt, refusal_code=refusal.code, refusal=str(refusal))
     raise Busy(f"other proposals kept interrupting the deployment of {target.module_id}", remedy="try again later")
+
+
+async def _find_release(
+    client: GatewayClient, target: Target, view: LedgerView, checkpoint: Checkpoint
+) -> tuple[str, Checkpoint]:
+    """Return the release that has built the active code, and a checkpoint that saves reading the code again."""
+    if target.module is None or not view.active_version:
+        return "", checkpoint
+    if not view.changes:
+        return target.module.built_by, checkpoint
+    if checkpoint.inspected_version != view.active_version:
+        active = await read_module(client, target.module_id, view.active_version)
+        checkpoint = replace(checkpoint, inspected_version=view.active_version, inspected_release=active.built_by)
+    return checkpoint.inspected_release, checkpoint
 
 
 async def _load_checkpoint(client: GatewayClient, stored: str, *, revision: str) -> Checkpoint:

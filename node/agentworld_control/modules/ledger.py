@@ -9,6 +9,7 @@ from agentworld_control.modules.build import BuiltModule
 from agentworld_control.proposals.ledger import GovernanceView, read_base, read_governance
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import NotFound
 from agentworld_core.world.modules.apply import Payload, split_artifact
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.state_records import (
@@ -17,6 +18,7 @@ from agentworld_core.world.modules.state_records import (
     CapabilityRecord,
     PreviousRecord,
     ProposalRecord,
+    RegistryRecord,
 )
 from agentworld_core.world.state import RulesRecord
 
@@ -42,6 +44,14 @@ class LedgerView(GovernanceView):
     missing_pieces: list[Payload]
     followed: ProposalRecord | None  #: the proposal that the checkpoint names, in any state
     preconditions: list[Value]  #: the records that can change the result of a dry run without changing ``base``
+
+
+async def read_module(client: GatewayClient, module_id: str, version: str, *, is_script: bool = False) -> BuiltModule:
+    """Read the code and the manifest of a version that is active, or that is the target of a rollback."""
+    record = await read_record(client, RegistryRecord, module_id, version)
+    if record is None:
+        raise NotFound(f"version {version} of module {module_id} is not registered")
+    return BuiltModule(await client.blob(str(record.manifest["wasm_hash"])), record.manifest, is_script)
 
 
 async def read_ledger(client: GatewayClient, target: Target, *, followed: int) -> LedgerView | None:

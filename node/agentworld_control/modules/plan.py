@@ -38,13 +38,14 @@ from agentworld_core.world.modules.state_records import APPLIED, REJECTED, Propo
 
 @dataclass(frozen=True, kw_only=True)
 class Deployment(Instructions):
-    """The state of a deployment. ``version`` and ``since_height`` describe the active code, desired or not."""
+    """The state of a deployment. ``version``, ``since_height`` and ``built_by`` describe the active code."""
 
     reason: str
     module_id: str
     is_deactivation: bool = False
     version: str = ""
     since_height: int = 0
+    built_by: str = ""
     proposal: int = 0
     for_clients: tuple[str, ...] = ()
     needs_download: bool = False  #: whether the commands need the built module
@@ -56,6 +57,11 @@ class Deployment(Instructions):
     def is_done(self) -> bool:
         """Whether the module has reached its target."""
         return self.reason in (conditions.ACTIVE, conditions.INACTIVE)
+
+    @property
+    def done_height(self) -> int | None:
+        """The height at which the module has reached its target, or None if it has not."""
+        return self.since_height if self.is_done else None
 
 
 @dataclass(frozen=True)

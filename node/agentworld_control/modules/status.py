@@ -10,6 +10,8 @@ from agentworld_control import conditions
 from agentworld_control.conditions import DEGRADED, READY, TRUE, Condition, false, true
 from agentworld_control.modules.observed import ObservedModules, describe_failures
 from agentworld_control.modules.plan import Deployment
+from agentworld_control.modules.provenance import describe_missing_fixes
+from agentworld_control.proposals.serving import GatewayWait
 from agentworld_control.proposals.status import (
     SUSPENDED_REASONS,
     Blocked,
@@ -39,6 +41,7 @@ def module_status(
     download: str = "",
     module_id: str = "",
     observed: ObservedModules | None = None,
+    wait: GatewayWait | None = None,
 ) -> dict[str, Any]:
     """Return the status of a local WorldModule that replaces ``previous``. They are equal if nothing has changed.
 
@@ -46,11 +49,14 @@ def module_status(
     that fetches the built module, for holders of offline keys.
     """
     before = {row["type"]: row for row in previous.get("conditions") or ()}
-    fields = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
-    ready = ready_condition(outcome, download=download)
+    fields = module_fields(
+        outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed, wait=wait
+    )
+    ready = ready_condition(outcome, download=download, wait=wait)
     is_stalled = outcome.stalled if isinstance(outcome, Blocked) else outcome.reason in _STALLED_MESSAGES
     found = local_conditions(ready, is_stopped=ready.reason in SUSPENDED_REASONS, is_stalled=is_stalled)
     found += degraded_conditions(fields, previous, module_id=module_id, observed=observed)
+    found += security_conditions(fields)
     rows = conditions.serialize_conditions(found, before, now_ms=now_ms)
     return {"observedGeneration": generation, **fields, "conditions": rows}
 
@@ -62,11 +68,14 @@ def module_fields(
     source_hash: str,
     module_id: str = "",
     observed: ObservedModules | None = None,
+    wait: GatewayWait | None = None,
 ) -> dict[str, Any]:
     """Return the fields of a status that describe the active code and the current change."""
     fields: dict[str, Any]
     if isinstance(outcome, Deployment):
         fields = _active_fields(outcome.version, outcome.since_height, previous) | {
+            "builtBy": outcome.built_by or None,
+            "progressDeadline": None if wait is None else wait.deadline,
             "proposal": outcome.proposal or None,
             "forClients": list(outcome.for_clients) or None,
             "missingSignatures": list(outcome.missing_signatures) or None,
@@ -78,23 +87,44 @@ def module_fields(
         module = observed.active.get(module_id, ActiveModule())
         fields = _active_fields(module.version, module.since_height, previous)
     else:
-        fields = {name: previous.get(name) for name in ("version", "sourceHash", "sinceHeight")}
+        fields = {name: previous.get(name) for name in ("version", "sourceHash", "builtBy", "sinceHeight")}
     return {name: value for name, value in fields.items() if value is not None}
 
 
 def _active_fields(version: str, since_height: int, previous: Mapping[str, Any]) -> dict[str, Any]:
     if not version:
         return {}
-    source_hash = previous.get("sourceHash") if previous.get("version") == version else None
-    return {"version": version, "sourceHash": source_hash, "sinceHeight": since_height}
+    known = previous if previous.get("version") == version else {}
+    origin = {name: known.get(name) for name in ("sourceHash", "builtBy")}
+    return {"version": version, **origin, "sinceHeight": since_height}
 
 
-def ready_condition(outcome: Deployment | Blocked, *, download: str = "") -> Condition:
+def version_of_source(status: Mapping[str, Any], source_hash: str) -> str:
+    """Return the version that a status shows as built from this source, or an empty string."""
+    return str(status.get("version", "")) if status.get("sourceHash") == source_hash else ""
+
+
+def ready_condition(outcome: Deployment | Blocked, *, download: str = "", wait: GatewayWait | None = None) -> Condition:
     """Return the condition Ready of a WorldModule."""
     if isinstance(outcome, Blocked):
         return false(READY, outcome.reason, outcome.message)
     create = true if outcome.is_done else false
-    return create(READY, outcome.reason, describe_deployment(outcome, download=download))
+    ready = create(READY, outcome.reason, describe_deployment(outcome, download=download))
+    return ready if wait is None else wait.hold_back(ready)
+
+
+def security_conditions(fields: Mapping[str, Any]) -> list[Condition]:
+    """Return the condition SecurityFixMissing if it applies to the active code in ``fields``."""
+    release = fields.get("builtBy", "")
+    faults = describe_missing_fixes(release)
+    if not faults:
+        return []
+    message = (
+        f"version {fields['version']} was built by release {release}, in which {faults}. To rebuild Python source with"
+        f" the release of the World's nodes, set the annotation {REAPPLY_ANNOTATION} to a new value. If the source is a"
+        " .wasm file, replace it with a new result of `agentworld module build`"
+    )
+    return [true(conditions.SECURITY_FIX_MISSING, conditions.SECURITY_FIX_MISSING, message)]
 
 
 def degraded_conditions(

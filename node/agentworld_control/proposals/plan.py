@@ -111,6 +111,15 @@ def dry_run_errors(record: ProposalRecord) -> dict[str, str]:
     return errors
 
 
+def dry_run_warning(record: ProposalRecord, path: str) -> str:
+    """Return the warning of a proposal's dry run about a path in its change set, or an empty string."""
+    listed = record.report.get("warnings")
+    for warning in listed if isinstance(listed, list) else ():
+        if isinstance(warning, dict) and warning.get("path") == path:
+            return str(warning.get("message"))
+    return ""
+
+
 def build_instructions(
     proposal: Proposal | None, view: GovernanceView, *, create_command: str, can_apply: bool
 ) -> Instructions:

@@ -10,6 +10,9 @@ from agentworld_core.dataclass import dataclass
 SUSPENDED_REASONS = (conditions.HIBERNATED, conditions.PAUSED)
 """The states without a Ready condition. The ledger cannot be read, but deployment tools would wait for it forever."""
 
+WARNING_CONDITIONS = (conditions.SECURITY_FIX_MISSING, conditions.KEY_REUSED)
+"""The conditions that are present only while they are True, and that do not affect Ready."""
+
 
 @dataclass(frozen=True)
 class Blocked:
@@ -26,6 +29,7 @@ def local_conditions(ready: Condition, *, is_stopped: bool, is_stalled: bool) ->
         return [ready, *kstatus_conditions()]
     if is_stopped:
         return [false(RECONCILING, ready.reason, ready.message), false(STALLED)]
+    is_stalled = is_stalled or ready.reason == conditions.PROGRESS_DEADLINE_EXCEEDED
     return [ready, *kstatus_conditions(reconciling=ready, stalled=ready if is_stalled else None)]
 
 

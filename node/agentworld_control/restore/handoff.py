@@ -77,6 +77,6 @@ class RestoreHandoff:
                 past=read_spec(RestoreSpec, json.loads(entries[_PAST])) if _PAST in entries else None,
                 renewal=read_draft(entries[_RENEWAL], file=_RENEWAL) if _RENEWAL in entries else None,
             )
-        except (KeyError, ValueError) as error:
+        except (KeyError, ValueError, RecursionError) as error:
             remedy = "apply the output of `agentworld restore --manifests`"
             raise InvalidField("does not contain a restored world", field="data", remedy=remedy) from error

@@ -163,7 +163,7 @@ class KeyBackup:
                 identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
                 agent_seeds={name: str(seed) for name, seed in document.get("agentSeeds", {}).items()},
             )
-        except (ValueError, LookupError, TypeError, AttributeError) as error:
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             raise InvalidField("is not a valid key backup", field="keys") from error
 
 

@@ -9,7 +9,14 @@ from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.agent_keys.plan import KeyChange, Plan
 from agentworld_control.agent_keys.requests import Request, build_request, find_duplicates
-from agentworld_control.agent_keys.status import describe_unregistered, is_stopped, key_fields, ready_condition
+from agentworld_control.agent_keys.status import (
+    describe_unregistered,
+    is_stopped,
+    key_fields,
+    ready_condition,
+    reuse_conditions,
+)
+from agentworld_control.proposals.serving import GatewayHeights, GatewayWait, wait_for_gateways, was_served
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
 from agentworld_control.proposals.step import run_step, waiting_for_quorum
 from agentworld_core.dataclass import dataclass
@@ -25,9 +32,12 @@ from agentworld_operator.reconcile.governed import (
     RETRY_SECONDS,
     describe_failure,
     list_resources,
+    needs_help,
     parse_running_world,
+    wait_seconds,
+    warning_events,
 )
-from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger, poll_gateways
 from agentworld_operator.reconcile.report import write_status
 from agentworld_operator.resources.objects import Object, name_of
 from agentworld_operator.resources.status import fit_to_schema
@@ -74,13 +84,19 @@ async def reconcile_agent_keys(
         result = await _assign(context, unblocked, world=world, access=access, assigner=assigner)
 
     delays = [FOLLOW_UP_SECONDS] if isinstance(result, Plan) and result.actions else []
+    gateways: GatewayHeights | None = None
     for raw in listed:
-        name = name_of(raw)
+        name, previous = name_of(raw), raw.get("status") or {}
         outcome = blocked.get(name) or (
             result if isinstance(result, Blocked) else result.changes[requests[name].agent_id]
         )
+        height = outcome.done_height if isinstance(outcome, KeyChange) else None
+        if gateways is None and height is not None and not was_served(height, previous):
+            gateways = await poll_gateways(context, access)
+        if wait := wait_for_gateways(height, gateways, previous=previous, now_ms=context.now_ms()):
+            delays.append(wait_seconds(wait))
         try:
-            await _report(context, raw, outcome, requests.get(name))
+            await _report(context, raw, outcome, requests.get(name), wait=wait)
         except KubernetesError as error:
             log.warning("failed to write the status of AgentKey %s/%s: %s", namespace, name, error)
             delays.append(RETRY_SECONDS)
@@ -124,18 +140,21 @@ async def _assign(
         return describe_failure(error)
 
 
-async def _report(context: Context, stored: Object, outcome: KeyChange | Blocked, request: Request | None) -> None:
+async def _report(
+    context: Context, stored: Object, outcome: KeyChange | Blocked, request: Request | None, *, wait: GatewayWait | None
+) -> None:
     """Write the status of an AgentKey if it has changed. An invalid one has no ``request``."""
     previous = stored.get("status") or {}
-    ready = ready_condition(outcome)
-    status = {} if request is None else key_fields(outcome, request, previous)
+    ready = ready_condition(outcome, wait=wait)
+    status = {} if request is None else key_fields(outcome, request, previous, wait=wait)
+    warnings = [] if request is None else reuse_conditions(outcome, request, previous)
     progress = progress_of(
         ready,
         is_stopped=request is not None and is_stopped(outcome, request),
-        is_stalled=isinstance(outcome, Blocked) and outcome.stalled,
+        is_stalled=needs_help(outcome, wait),
     )
-    status |= status_with_progress(stored, [ready], progress, now_ms=context.now_ms())
-    events = proposal_events(previous, status)
+    status |= status_with_progress(stored, [ready, *warnings], progress, now_ms=context.now_ms())
+    events = [*proposal_events(previous, status), *warning_events(previous, status)]
     if request is not None and status.get("registered") is False and "registered" not in previous:
         events.append(EventRecord(reasons.AGENT_NOT_REGISTERED, describe_unregistered(request.agent_id), type=WARNING))
     await write_status(context, stored, fit_to_schema(AgentKeyStatus, status), events)

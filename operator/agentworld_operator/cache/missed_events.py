@@ -23,6 +23,11 @@ class MissedEvents:
         else:
             self._delivered[kind, uid_of(obj)] = version_of(obj)
 
+    def on_watch_started(self, kind: str, listed: Mapping[str, int]) -> None:
+        """Record the versions, by uid, in the list from which a watch starts. It delivers only later ones."""
+        self._delivered = {key: version for key, version in self._delivered.items() if key[0] != kind}
+        self._delivered |= {(kind, uid): version for uid, version in listed.items()}
+
     def check(self, kind: str, listed: Mapping[str, int]) -> None:
         """Compare the versions in a fresh list, by uid, with the delivered ones, and update ``deaf``.
 

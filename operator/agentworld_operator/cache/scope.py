@@ -1,8 +1,7 @@
 """Fill the caches for one watched namespace, or for the whole cluster.
 
-The custom resources are listed every few minutes, and kopf delivers their events in between. The list is needed because
-kopf reports neither the end of its own list, nor the deletions that it has missed while it was disconnected. After a
-start, kopf needs seconds to work through a long list. A watch of our own covers that time, so that no revocation waits.
+The custom resources are listed here, and kopf watches them from the version of such a list (see ``watches``). The list
+is repeated every few minutes, which finds a watch that has missed events and a namespace that has become forbidden.
 
 All other kinds have an informer. The informers start once a custom resource is known, so that an empty namespace costs
 no connections for them.
@@ -14,7 +13,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from agentworld_control.operator_lease import LEASE
 from agentworld_core.dataclass import dataclass
@@ -24,12 +23,11 @@ from agentworld_operator.cache.informer import Informer
 from agentworld_operator.cache.missed_events import MissedEvents
 from agentworld_operator.cache.objects import ObjectCache
 from agentworld_operator.cache.references import REFERENCED_KINDS, ReferenceCache
-from agentworld_operator.errors import KubernetesError, describe_error
+from agentworld_operator.errors import KubernetesError, choose_remedy, describe_error
 from agentworld_operator.kube import (
     CHILD_KINDS,
     OPTIONAL_KINDS,
     OWN_KINDS,
-    PAGE_SIZE,
     PROPOSAL_KINDS,
     REQUIRED_KINDS,
     ApiClient,
@@ -42,9 +40,6 @@ from agentworld_operator.resources.objects import Object, label, name_of, uid_of
 log = logging.getLogger(__name__)
 
 LIST_RETRY_SECONDS = 5.0
-
-START_WATCH_SECONDS = 90
-"""How long after the first list a kind with many resources is also watched without kopf."""
 
 YIELD_PAUSES, YIELD_PAUSE_SECONDS = 40, 0.05
 """While an edit is in progress, a list waits for up to this many pauses before it requests its next page."""
@@ -61,10 +56,6 @@ MAX_LISTS = 4
 
 class ScopeListener(Protocol):
     """The callbacks through which a scope reports its state."""
-
-    def on_event(self, kind: str, event: str, obj: Object) -> None:
-        """Handle a watch event of a custom resource."""
-        ...
 
     def on_synced(self, scope: Scope) -> None:
         """Start the reconciles that have waited for the first lists."""
@@ -100,6 +91,13 @@ class Caches:
     """Set when kopf must start again, because it has missed events or the set of available kinds has changed."""
 
 
+class _Listing(NamedTuple):
+    """The resourceVersion of a complete list, and those of its objects by uid."""
+
+    version: str
+    versions: dict[str, int]
+
+
 class Scope:
     """One watched namespace, or the whole cluster, with the state of its lists and watches."""
 
@@ -115,6 +113,8 @@ class Scope:
         self.watch_events = 0
         self._rejections: dict[str, KubernetesError] = {}
         self._counts: dict[str, int] = {}  # of the custom resources in the last list, by kind
+        self._listings: dict[str, _Listing] = {}  # the last list of each kind, until a watch has started from it
+        self._list_locks = {kind: asyncio.Lock() for kind in OWN_KINDS}
         self._children: dict[str, Informer] = {}
         self._referenced: dict[str, Informer] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -165,7 +165,8 @@ class Scope:
         except Exception as error:
             message = f"failed to list resources in {self}: {describe_error(error)}"
             if message != self.error:
-                remedy = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
+                advice = "check that the namespace exists, and that the chart's CRDs and RoleBinding are installed"
+                remedy = choose_remedy(error, if_rejected=advice)
                 is_internal = not isinstance(error, AgentWorldError)
                 log.warning("%s. Retrying; if this persists, %s", message, remedy, exc_info=is_internal)
             self.error = message
@@ -182,6 +183,18 @@ class Scope:
             self.start_informers()
         self._report_if_synced()
 
+    async def prepare_watch(self, kind: str) -> str:
+        """Return the resourceVersion after which a new watch of a custom resource must deliver all events.
+
+        A list serves only one watch. The next watch may be starting because the API server has discarded that version.
+        """
+        async with self._list_locks[kind]:
+            if kind not in self._listings:
+                await self._record_listing(kind)
+            listing = self._listings.pop(kind)
+        self.missed.on_watch_started(kind, listing.versions)
+        return listing.version
+
     def on_event(self, kind: str, event: str, obj: Object) -> None:
         """Handle a watch event of a custom resource or of an object with a World's label."""
         self.watch_events += 1
@@ -190,8 +203,7 @@ class Scope:
         if event == "DELETED":
             self._caches.objects.remove(kind, obj)
         else:
-            # kopf reports the objects of its own list without an event type.
-            self._caches.objects.put(kind, obj, is_listed=not event)
+            self._caches.objects.put(kind, obj)
 
     def start_informers(self) -> None:
         """Start listing and watching the kinds that Worlds use, unless that has begun.
@@ -250,19 +262,16 @@ class Scope:
                 return
             await asyncio.sleep(YIELD_PAUSE_SECONDS)
 
-    async def _watch_during_start(self, query: Query, version: str) -> None:
-        try:
-            async for event, obj in self._caches.kube.watch(query, version, seconds=START_WATCH_SECONDS):
-                if event != "BOOKMARK":
-                    self._listener.on_event(query.kind, event, obj)
-        except KubernetesError as error:
-            log.info("the first watch of %s has failed, so edits wait for kopf's: %s", query, error)
+    async def _record_listing(self, kind: str) -> dict[str, int]:
+        """List a custom resource, keep the result for the next watch, and return the versions by uid."""
+        versions: dict[str, int] = {}
+        self._listings[kind] = _Listing(await self._list(Query(kind, self.namespace), versions), versions)
+        return versions
 
     async def _list_resources(self, kind: str, *, checks_watch: bool) -> None:
-        query = Query(kind, self.namespace)
-        versions: dict[str, int] = {}
         try:
-            version = await self._list(query, versions)
+            async with self._list_locks[kind]:
+                versions = await self._record_listing(kind)
         except KubernetesError as error:
             # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
             if kind == "World" and error.status in (403, 404):
@@ -271,8 +280,6 @@ class Scope:
         self._counts[kind] = len(versions)
         if checks_watch:
             self.missed.check(kind, versions)
-        if checks_watch and not self.kinds and len(versions) >= PAGE_SIZE:
-            self._tasks.append(asyncio.create_task(self._watch_during_start(query, version), name="first watch"))
 
     async def _list_optional(self, kind: str, *, checks_watch: bool) -> bool:
         """List the WorldModules or AgentKeys, and return whether the cache has them.
@@ -281,10 +288,11 @@ class Scope:
         """
         try:
             await self._list_resources(kind, checks_watch=checks_watch)
-        except KubernetesError as error:
-            remedy = "if this persists, install the CRDs and roles of this version of the chart"
-            log.warning("failed to list the %ss in %s: %s; %s", kind, self, error, remedy)
-            if error.status not in (403, 404):
+        except Exception as error:
+            remedy = choose_remedy(error, if_rejected="install the CRDs and roles of this version of the chart")
+            message = f"failed to list the {kind}s in {self}: {describe_error(error)}"
+            log.warning("%s; if this persists, %s", message, remedy, exc_info=not isinstance(error, AgentWorldError))
+            if not isinstance(error, KubernetesError) or error.status not in (403, 404):
                 return kind in self.kinds
             if kind not in self._rejections:
                 self._caches.restart_watches.set()  # kopf may have started already, and would repeat its requests
@@ -297,7 +305,7 @@ class Scope:
 
     async def _abandon(self) -> None:
         """Drop the objects and stop the informers of this scope, until it can be listed again."""
-        self.kinds, self._is_used = (), False
+        self.kinds, self._is_used, self._listings = (), False, {}
         for kind in OWN_KINDS:
             self.missed.check(kind, {})
         await self.stop_informers()

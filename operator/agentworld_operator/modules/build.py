@@ -16,6 +16,7 @@ from agentworld_control.modules.build import (
     decode_build_output,
     encode_build_output,
 )
+from agentworld_control.modules.checkpoint import requests_rebuild, revision_of
 from agentworld_control.proposals.status import Blocked
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
@@ -56,10 +57,19 @@ class ModuleBuild:
     def _module_id(self) -> str:
         return self.module.spec.module_id
 
+    @property
+    def revision(self) -> str:
+        """The revision to deploy. A request outlasts its annotation, which Flux may remove during the build."""
+        requested, stored = revision_of(self.module, self.source_hash), self.store.record(self._module_id).revision
+        return stored if requested == self.source_hash and stored.startswith(requested) else requested
+
     async def advance(self) -> BuiltModule | Blocked:
         """Return the built module, or else start or check its build and return the state of that."""
         record = self.store.record(self._module_id)
-        if record.source_hash == self.source_hash:
+        is_built = record.source_hash == self.source_hash
+        if is_built and requests_rebuild(self.module, checkpoint=record.checkpoint, built_revision=record.revision):
+            await self.store.update_record(self._module_id, revision=self.revision, rebuild="true")
+        elif is_built and not record.rebuild:
             try:
                 return decode_build_output(record.build, self._module_id)
             except BuildFailed as error:
@@ -73,6 +83,10 @@ class ModuleBuild:
             if isinstance(result, BuiltModule) or result.stalled:
                 return result
         return _failed(record.failure)
+
+    async def replace_result(self, module: BuiltModule) -> None:
+        """Store an earlier build of the same source in place of this one."""
+        await self.store.update_record(self._module_id, build=encode_build_output(module))
 
     def _create_pod(self, failed_build: str) -> Object:
         """Return the desired build pod. A new value of the reapply annotation gives it a new name.
@@ -92,7 +106,7 @@ class ModuleBuild:
         if pod is None:
             return await self._start(desired)
         if is_deleting(pod):
-            return Blocked(reason=reasons.BUILDING, message=f"waiting for the deletion of pod {name_of(pod)}")
+            return build_pod.describe_deletion(pod, now_ms=self.context.now_ms())
         phase = phase_of(pod)
         if phase == "Succeeded":
             return await self._collect(pod)
@@ -122,7 +136,13 @@ class ModuleBuild:
             await self.context.kube.apply(shared)
         metadata = module_metadata(self.world.metadata, name_of(desired), self._module_id)
         await self.store.ensure(files_config_map(metadata, self.files))
-        await self.store.ensure(desired)
+        try:
+            await self.store.ensure(desired)
+        except KubernetesError as error:
+            if not error.is_rejection:
+                raise
+            log.info("retrying pod %s with the resources of a node: %s", name_of(desired), error)
+            await self.store.ensure(build_pod.with_node_resources(self.world, desired))
         return build_pod.describe_progress(self.world, desired)
 
     async def _collect(self, pod: Object) -> BuiltModule | Blocked:
@@ -152,6 +172,8 @@ class ModuleBuild:
             self._module_id,
             source_hash=self.source_hash,
             build=encoded,
+            revision=self.revision,
+            rebuild="",
             failed_build="",
             failure="",
             retry_time="",

@@ -17,6 +17,7 @@ from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import World, WorldModule
 from agentworld_operator.modules.store import module_metadata
 from agentworld_operator.plan.helper_pods import as_helper, build_service_account, choose_template
+from agentworld_operator.plan.kube_nodes import advise_on_dead_node
 from agentworld_operator.plan.pod_base import TMP_VOLUME, Image, build_pod
 from agentworld_operator.plan.pod_state import BUILD_CONTAINER, main_status, phase_of, read_pod_state
 from agentworld_operator.plan.pods import image_of
@@ -66,6 +67,17 @@ def create_build_pod(world: World, module: WorldModule, *, source_hash: str, ima
     return pod
 
 
+def with_node_resources(world: World, pod: Object) -> Object:
+    """Return a build pod that a LimitRange or a ResourceQuota cannot tell from a node, for when the first is rejected.
+
+    It has exactly the template's resources, so it gets the same defaults as a node. It has no activeDeadlineSeconds,
+    which would put it into the quota scope Terminating. The operator still enforces the deadline.
+    """
+    resources = choose_template(world)[0].resources
+    spec = {key: value for key, value in pod["spec"].items() if key != "activeDeadlineSeconds"}
+    return {**pod, "spec": {**spec, "containers": [{**item, "resources": resources} for item in spec["containers"]]}}
+
+
 def create_build_account(world: World) -> Object:
     """Return the ServiceAccount of a World's build pods."""
     return build_service_account(module_metadata(world.metadata, _shared_name(world)))
@@ -105,6 +117,14 @@ def describe_progress(world: World, pod: Object) -> Blocked:
     if state.reason:
         return Blocked(reason=reasons.BUILDING, message=state.message)
     return Blocked(reason=reasons.BUILDING, message=f"pod {name_of(pod)} is building the module")
+
+
+def describe_deletion(pod: Object, *, now_ms: int) -> Blocked:
+    """Return the state of a build whose previous pod is still being deleted."""
+    message = f"waiting for the deletion of pod {name_of(pod)}"
+    if advice := advise_on_dead_node(pod, None, now_ms=now_ms):
+        return Blocked(reason=reasons.BUILD_FAILED, message=f"{message}. {advice}", stalled=True)
+    return Blocked(reason=reasons.BUILDING, message=message)
 
 
 def describe_failure(world: World, pod: Object) -> str:

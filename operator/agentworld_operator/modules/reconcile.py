@@ -17,11 +17,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuiltModule, download_files, source_hash
-from agentworld_control.modules.checkpoint import revision_of
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import describe_deployment
+from agentworld_control.modules.status import describe_deployment, version_of_source
+from agentworld_control.proposals.serving import GatewayWait, wait_for_gateways, was_served
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import run_step, waiting_for_quorum
 from agentworld_core.errors import AgentWorldError
@@ -41,8 +41,9 @@ from agentworld_operator.reconcile.governed import (
     is_in_grace,
     list_resources,
     parse_running_world,
+    wait_seconds,
 )
-from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger, poll_gateways
 from agentworld_operator.resources.objects import Object, digest_of, files_of, metadata_of, name_of
 
 log = logging.getLogger(__name__)
@@ -65,7 +66,8 @@ async def reconcile_modules(
     world = parse_running_world(raw_world, world_name)
     if isinstance(world, Blocked):
         for raw in resources:
-            await report_module(context, raw, world)
+            module = _parse_module(raw)
+            await report_module(context, raw, module if isinstance(module, Blocked) else world)
         return RETRY_SECONDS if resources and is_in_grace(world) else None
     assert raw_world is not None
     if access is not None and access.world_uid != world.metadata.uid:
@@ -125,7 +127,13 @@ class _Reconcile:
         return f"world {self._world.metadata.namespace}/{self._world.name}"
 
     async def _report(
-        self, raw: Object, outcome: Deployment | Blocked, *, source_hash: str = "", download: str = ""
+        self,
+        raw: Object,
+        outcome: Deployment | Blocked,
+        *,
+        source_hash: str = "",
+        download: str = "",
+        wait: GatewayWait | None = None,
     ) -> None:
         await report_module(
             self._context,
@@ -135,6 +143,7 @@ class _Reconcile:
             download=download,
             module_id=self._module_ids[name_of(raw)],
             observed=None if self._access is None else self._access.modules,
+            wait=wait,
         )
 
     async def _reconcile(self, raw: Object, owner: str) -> float | None:
@@ -149,27 +158,32 @@ class _Reconcile:
                 built = dataclasses.replace(built, stalled=False)  # the pod has failed, and the next one may succeed
             await self._report(raw, built)
             return _requeue_seconds(built)
+        previous = raw.get("status") or {}
         deploy = functools.partial(
             deploy_module,
             module=built,
             manual=build.module.spec.approval == MANUAL,
-            revision=revision_of(build.module, build.source_hash),
+            revision=build.revision,
+            save_build=build.replace_result,
+            known_version=version_of_source(previous, build.source_hash),
         )
         await self._store.adopt_record(built.module_id, resource=name_of(raw))
         outcome = await self._run_on_ledger(built.module_id, deploy)
         download = ""
         if isinstance(outcome, Deployment) and outcome.needs_download:
             download = await self._offer_download(built)
-        await self._report(raw, outcome, source_hash=build.source_hash, download=download)
-        return _requeue_seconds(outcome)
+        wait = None
+        if isinstance(outcome, Deployment) and outcome.is_done and not was_served(outcome.since_height, previous):
+            gateways = await poll_gateways(self._context, self._access)
+            wait = wait_for_gateways(outcome.since_height, gateways, previous=previous, now_ms=self._context.now_ms())
+        await self._report(raw, outcome, source_hash=build.source_hash, download=download, wait=wait)
+        return _requeue_seconds(outcome) if wait is None else wait_seconds(wait)
 
     async def _prepare_build(self, raw: Object, owner: str) -> ModuleBuild | Blocked:
         """Validate a WorldModule and read its source. ``owner`` names the resource that manages its module."""
-        try:
-            module = parse_manifest(raw)
-        except InvalidManifest as error:
-            return Blocked(reason=reasons.INVALID_SPEC, message=str(error), stalled=True)
-        assert isinstance(module, WorldModule)
+        module = _parse_module(raw)
+        if isinstance(module, Blocked):
+            return module
         spec = dataclasses.replace(module.spec, module_id=self._module_ids[module.name])
         module = dataclasses.replace(module, spec=spec)
         if owner != module.name:
@@ -243,6 +257,15 @@ class _Reconcile:
             await post_event(self._context, self._raw_world, event)
             await self._store.update_record(module_id, notice=notice)
         return _requeue_seconds(outcome)
+
+
+def _parse_module(raw: Object) -> WorldModule | Blocked:
+    try:
+        module = parse_manifest(raw)
+    except InvalidManifest as error:
+        return Blocked(reason=reasons.INVALID_SPEC, message=str(error), stalled=True)
+    assert isinstance(module, WorldModule)
+    return module
 
 
 def _requeue_seconds(outcome: Deployment | Blocked) -> float | None:

@@ -9,11 +9,13 @@ from typing import Any
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.observed import ObservedModules
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.status import degraded_conditions, module_fields, ready_condition
+from agentworld_control.modules.status import degraded_conditions, module_fields, ready_condition, security_conditions
+from agentworld_control.proposals.serving import GatewayWait
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
 from agentworld_core.manifests.statuses import WorldModuleStatus
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, condition_of, proposal_events
+from agentworld_operator.reconcile.governed import needs_help, warning_events
 from agentworld_operator.reconcile.report import degraded_reason_of, write_status
 from agentworld_operator.resources.objects import Object
 from agentworld_operator.resources.status import fit_to_schema, without_empty
@@ -30,17 +32,20 @@ async def report_module(
     download: str = "",
     module_id: str = "",
     observed: ObservedModules | None = None,
+    wait: GatewayWait | None = None,
 ) -> None:
     """Write the status of a WorldModule if it has changed. ``download`` is the command that fetches its build."""
     previous = stored.get("status") or {}
-    status = module_fields(outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed)
-    ready = ready_condition(outcome, download=download)
+    status = module_fields(
+        outcome, previous, source_hash=source_hash, module_id=module_id, observed=observed, wait=wait
+    )
+    ready = ready_condition(outcome, download=download, wait=wait)
     conditions = [ready, *degraded_conditions(status, previous, module_id=module_id, observed=observed)]
-    is_stalled = isinstance(outcome, Blocked) and outcome.stalled
-    progress = progress_of(ready, is_stopped=ready.reason in SUSPENDED_REASONS, is_stalled=is_stalled)
+    conditions += security_conditions(status)
+    progress = progress_of(ready, is_stopped=ready.reason in SUSPENDED_REASONS, is_stalled=needs_help(outcome, wait))
     status |= status_with_progress(stored, conditions, progress, now_ms=context.now_ms())
     status["summary"] = _summarize(status)
-    events = [*proposal_events(previous, status), *_failure_events(previous, status)]
+    events = [*proposal_events(previous, status), *_failure_events(previous, status), *warning_events(previous, status)]
     await write_status(context, stored, fit_to_schema(WorldModuleStatus, status), events)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 
 from agentworld_client.util.text import listing
@@ -13,6 +12,7 @@ from agentworld_core.access import ACCESS_FILE, AccessPolicy, InternalKey
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.manifests.world_spec import WorldSpec
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     ACCESS_COMPONENT,
@@ -72,7 +72,7 @@ def read_policy(world: str, owned_secrets: Mapping[str, Object]) -> AccessPolicy
     """Return the policy that was last written, or None if its Secret is missing or damaged and must be rebuilt."""
     secret = select_access_secrets(owned_secrets).get(objects.access_secret(world), {})
     try:
-        document = json.loads(data_of(secret).get(ACCESS_FILE, b""))
+        document = decode_json(data_of(secret).get(ACCESS_FILE, b""))
         return AccessPolicy.from_dict(document) if isinstance(document, dict) else None
     except (ValueError, InvalidField):
         return None

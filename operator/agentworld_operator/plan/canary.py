@@ -22,6 +22,7 @@ from agentworld_operator.plan.pod_state import (
     ACCESS_CONTAINER,
     ACCESS_FILE_OPTION,
     PULL_FAILURES,
+    describe_pull_secrets,
     find_failing_container,
     is_own,
     is_protected,
@@ -163,7 +164,7 @@ def _describe_container_failure(canary: Object) -> str:
     for container in filter(is_own, relevant_statuses(canary)):
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
-            return f"the image {image} cannot be pulled"
+            return f"the image {image} cannot be pulled{describe_pull_secrets(canary)}"
         if waiting.get("reason", "ContainerCreating") not in ("ContainerCreating", "PodInitializing"):
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
         terminated = (container.get("state") or {}).get("terminated") or {}

@@ -12,6 +12,7 @@ from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import KeyEntry
 from agentworld_core.signing import Ed25519Signer, key_id_of
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan.files import PRIVATE_KEY
 from agentworld_operator.resources.objects import Object, annotation, data_of, label, name_of
 
@@ -175,7 +176,7 @@ def _parse_progress(text: str) -> RotationProgress:
     If it is unreadable, return empty progress, so that the rotation's waiting periods start again.
     """
     try:
-        data = json.loads(text)
+        data = decode_json(text)
         return RotationProgress(**data) if isinstance(data, dict) else RotationProgress()
     except (ValueError, TypeError):
         return RotationProgress()

@@ -1,11 +1,12 @@
 """The immutable observations on which the steps of a reconcile base their decisions.
 
 A reconcile builds each of them once: ``NodeObservation`` after it has polled the nodes, and ``ClusterObservation``
-after it has applied the workloads. No field has a default, so a step cannot see a value that is not computed yet.
+after it has applied the workloads. Neither is changed later, so a step cannot see a value that is not computed yet.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import is_quorum, is_shared
 from agentworld_core.messages import Directory, Genesis
 from agentworld_core.planning.topology import NodePlan
+from agentworld_operator.plan.kube_nodes import KubeNode
 from agentworld_operator.plan.pod_state import PodState
 
 
@@ -91,6 +93,10 @@ class ClusterObservation:
     """The gateways and observers whose Ready condition may be outdated, and until when. See ``plan.readiness``."""
     canary_failures: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose canary pod does not start."""
+    kube_nodes: Mapping[str, KubeNode] = dataclasses.field(default_factory=dict)
+    """The Kubernetes nodes of the World's pods by name, without those that the operator cannot read."""
+    dead_node_advice: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The remedy for each pod that waits for a dead Kubernetes node, by the name of the pod."""
     observer_address: str
     """The address at which nodes outside the cluster reach the observers, or an empty string."""
     pending_load_balancers: tuple[str, ...]

@@ -6,12 +6,15 @@ admits its helper pods. All pods meet the restricted Pod Security Standard.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.resources import World
 from agentworld_core.planning.topology import FOLLOWERS
+from agentworld_operator.plan.kube_nodes import HOSTNAME_LABEL, ZONE_LABEL
+from agentworld_operator.plan.pod_state import fails_to_pull, pull_secrets_of
 from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, selector
 
 GRACE_SECONDS = 30
@@ -47,12 +50,14 @@ _CONTAINER_SECURITY = {
 class Image:
     """The operator's default node image, with its pull policy and the user id that it runs as.
 
-    If ``user_id`` is None, the cluster chooses one, as OpenShift does.
+    If ``user_id`` is None, the cluster chooses one, as OpenShift does. ``pull_secrets`` are the names of the pull
+    secrets for a World that names none. The kubelet looks for them in the World's namespace.
     """
 
     reference: str
     pull_policy: str = "IfNotPresent"
     user_id: int | None = USER_ID
+    pull_secrets: tuple[str, ...] = ()
 
 
 def build_pod(world: World, template: PodTemplate, *, image: Image, metadata: Object, spec: Object) -> Object:
@@ -102,24 +107,53 @@ def _common_spec(world: World, template: PodTemplate, *, image: Image, component
         or [
             {
                 "maxSkew": 1,
-                "topologyKey": "kubernetes.io/hostname",
+                "topologyKey": HOSTNAME_LABEL,
                 "whenUnsatisfiable": "ScheduleAnyway",
                 "labelSelector": {"matchLabels": selector(world.name, component)},
             }
         ],
     }
     optional: dict[str, Any] = {
-        "imagePullSecrets": [{"name": secret.name} for secret in world.spec.image.pull_secrets],
+        "imagePullSecrets": [{"name": name} for name in _pull_secrets(world, image)],
         "nodeSelector": template.node_selector,
         "tolerations": [
             *template.tolerations,
             *(_fast_eviction_tolerations(template) if component in FOLLOWERS else ()),
         ],
-        "affinity": template.affinity,
+        "affinity": _affinity(world, template, component),
         "priorityClassName": template.priority_class_name,
     }
     result.update({name: value for name, value in optional.items() if value})
     return result
+
+
+def _pull_secrets(world: World, image: Image) -> list[str]:
+    return [secret.name for secret in world.spec.image.pull_secrets] or list(image.pull_secrets)
+
+
+def lacks_pull_secret(pod: Object, world: World, image: Image) -> bool:
+    """Return whether a pod cannot pull its image, and a new pod would get a pull secret that this one does not have.
+
+    The default pull secrets are not part of a template hash, so that a change of them restarts no running pod.
+    """
+    return fails_to_pull(pod) and not set(_pull_secrets(world, image)) <= set(pull_secrets_of(pod))
+
+
+def _affinity(world: World, template: PodTemplate, component: str) -> Mapping[str, Any]:
+    """Return a template's affinity. Unless the template spreads the pods itself, add a preference for different zones.
+
+    A second spread constraint would not do. The scheduler ignores all of a pod's soft constraints on a machine that
+    lacks one of their labels, so a cluster without zones would lose the spread over machines too. The term for machines
+    keeps an emptier zone from attracting a pod to a machine that already has one.
+    """
+    if template.topology_spread_constraints or template.affinity.get("podAntiAffinity"):
+        return template.affinity
+    peers = {"matchLabels": selector(world.name, component)}
+    terms = [
+        {"weight": 100, "podAffinityTerm": {"topologyKey": key, "labelSelector": peers}}
+        for key in (HOSTNAME_LABEL, ZONE_LABEL)
+    ]
+    return {**template.affinity, "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": terms}}
 
 
 def _fast_eviction_tolerations(template: PodTemplate) -> list[dict[str, Any]]:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.credentials import Credentials
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
@@ -170,6 +171,25 @@ def find_failing_container(pod: Mapping[str, Any]) -> Mapping[str, Any] | None:
     return None
 
 
+def fails_to_pull(pod: Mapping[str, Any]) -> bool:
+    """Return whether a pod waits for an image that the kubelet cannot pull."""
+    state = (find_failing_container(pod) or {}).get("state") or {}
+    return (state.get("waiting") or {}).get("reason") in PULL_FAILURES
+
+
+def pull_secrets_of(pod: Mapping[str, Any]) -> list[str]:
+    """Return the names of the pull secrets of a pod or pod template."""
+    return [str(item.get("name")) for item in (pod.get("spec") or {}).get("imagePullSecrets") or ()]
+
+
+def describe_pull_secrets(pod: Mapping[str, Any]) -> str:
+    """Return a sentence on where a pod's pull secrets must be, to append to a failed pull. It may be empty."""
+    if not (names := pull_secrets_of(pod)):
+        return ""
+    namespace = pod["metadata"].get("namespace")
+    return f". Its pull secrets ({listing(names)}) must exist in namespace {namespace}; the operator does not copy them"
+
+
 def is_protected(pod: Mapping[str, Any]) -> bool:
     """Return whether a pod or pod template runs a node with an access file and an internal port."""
     return any(port.get("name") == INTERNAL_PORT_NAME for port in main_container(pod).get("ports") or [])
@@ -260,7 +280,7 @@ def _was_ready(container: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
 def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node: str) -> tuple[str, str]:
     """Return the reason and message for a failed image pull, a crash or failed scheduling, or two empty strings."""
     if container := find_failing_container(pod):
-        is_pull_failure = ((container.get("state") or {}).get("waiting") or {}).get("reason") in PULL_FAILURES
+        is_pull_failure = fails_to_pull(pod)
         if not is_own(container):
             return reasons.IMAGE_PULL_FAILED if is_pull_failure else reasons.NODE_CRASHING, (
                 f"pod {name_of(pod)} cannot start, because its init container {container['name']} fails. An admission"
@@ -273,7 +293,7 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node
                 f"pod {name_of(pod)} cannot pull {container.get('image') or 'its image'}. Run `kubectl describe"
                 f" pod {name_of(pod)}` for details. If the image name is correct, check the registry and"
                 " spec.image.pullSecrets of the World, or load the image onto the Kubernetes nodes. Otherwise,"
-                " correct spec.image of the World or the Helm value node.image"
+                f" correct spec.image of the World or the Helm value node.image{describe_pull_secrets(pod)}"
             )
         return reasons.NODE_CRASHING, f"pod {name_of(pod)} keeps crashing{_describe_crash(container, pod, template)}"
     for condition in status.get("conditions") or []:

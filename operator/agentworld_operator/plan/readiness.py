@@ -1,15 +1,18 @@
-"""Find the gateways and observers whose pods are still Ready, but may be about to lose that condition.
+"""Find the gateways and observers whose pods are Ready, although their nodes are not in sync.
 
-The kubelet marks a pod as not ready only after three failed probes, which takes up to nine seconds. A follower fails
-them while it has no peer, for example during the restart of the only validator. If that validator is back in time, all
-pods are Ready although clients are not served, and the World would become unready just after a deployment has finished.
+A follower stays Ready without a quorum, to serve reads. It cannot tell whether the validators are down or only it is
+cut off from them, but the operator sees both sides.
+
+A follower of an earlier release fails its probes while it has no peer, and the kubelet reports that up to nine seconds
+later. If the only validator restarts in that time, the World would become unready just after a deployment has finished.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.status import MAX_MISSED_BLOCKS, NodeStatus
+from agentworld_core.consensus.status import NO_QUORUM
 from agentworld_operator.plan.pod_state import PodState
 
 PROBE_RESULT_MS = 5_000
@@ -41,3 +44,23 @@ def find_unsettled(
             if listed_ms < settled_ms:
                 unsettled[name] = settled_ms
     return unsettled
+
+
+def serves_clients(gateways: Mapping[str, PodState], statuses: Mapping[str, NodeStatus]) -> bool:
+    """Return whether the pod of a gateway is Ready, and its node does not refuse actions for lack of a quorum."""
+    return any(pod.ready and not (name in statuses and _has_outage(statuses[name])) for name, pod in gateways.items())
+
+
+def is_follower_left_behind(statuses: Iterable[NodeStatus], *, reached: int, recorded: int) -> bool:
+    """Return whether the world has ``reached`` a height without a follower, which the ``recorded`` one conceals.
+
+    Nodes get the recorded height in their settings. A follower that is cut off then leaves its Service.
+    """
+    return any(
+        recorded <= status.network_height + MAX_MISSED_BLOCKS < reached for status in statuses if _has_outage(status)
+    )
+
+
+def _has_outage(status: NodeStatus) -> bool:
+    progress = status.progress
+    return "validator" not in status.roles and progress is not None and progress.stalled and progress.state == NO_QUORUM

@@ -15,6 +15,7 @@ from typing import TypeVar
 from agentworld_core.manifests.resources import Validator, World
 from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.planning.topology import Topology
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.resources.objects import Object, annotation
 
 log = logging.getLogger(__name__)
@@ -45,7 +46,7 @@ def encode_restart_requests(topology: Topology) -> str:
 
 def _parse(text: str) -> dict[str, str]:
     try:
-        return {key: str(value) for key, value in json.loads(text or "{}").items()}
+        return {key: str(value) for key, value in decode_json(text or "{}").items()}
     except (ValueError, AttributeError) as error:
         log.warning("replacing the damaged annotation %s: %s", RESTART_REQUESTS, error)
         return {}

@@ -221,6 +221,7 @@ def network_policies(
     operator_namespace: str,
     *,
     api_server_ports: Sequence[int] = API_SERVER_PORTS,
+    api_server_to: Sequence[Mapping[str, Any]] = (),
     readers: Sequence[Mapping[str, Any]] = (),
     sinks: Sequence[Mapping[str, Any]] = (),
     issuer: Iterable[Mapping[str, Any]] = (),
@@ -234,6 +235,7 @@ def network_policies(
     ``networkPolicyPeers``, or by default all clients, may reach the HTTP port of gateways and observers. If the
     observers' Service is exposed outside the cluster, their peer port is open too.
 
+    - ``api_server_to``: the NetworkPolicy peers that match the API server, if they are known;
     - ``readers``: further NetworkPolicy peers that may reach every node, to scrape metrics;
     - ``sinks``: the egress rules for alert sinks and object stores;
     - ``issuer``: the egress rules for the issuer of the players' tokens, which all nodes get;
@@ -246,10 +248,10 @@ def network_policies(
         return []
     peers = [{"podSelector": {"matchLabels": {WORLD_LABEL: world.name}}}]
     p2p = [_port(number) for number in sorted({world.spec.network.port, *peer_ports})]
-    egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(remote_addresses)]
+    egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}]
+    egress += _party_egress_rules(remote_addresses, own_port=world.spec.network.port)
     egress += [dict(rule) for rule in issuer]
-    # The address of the API server is unknown, so the rule can restrict only the ports.
-    api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
+    api_server = [_api_server_rule(api_server_ports, api_server_to)] if _lease_names(topology) else []
     monitors = [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)]
     has_internal_port = world.spec.is_protected or has_protected_pods
     internal = [{"from": monitors, "ports": [_port(INTERNAL_PORT)]}] if has_internal_port else []
@@ -285,7 +287,7 @@ def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object
         return []
     port = INTERNAL_PORT if world.spec.is_protected else HTTP_PORT
     ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(port)]}]
-    egress = [_dns_rule(), *_party_egress_rules(join.peers)]
+    egress = [_dns_rule(), *_party_egress_rules(join.peers, own_port=world.spec.network.port)]
     return [_policy(topology, objects.genesis_pod(world.name), "genesis", ingress=ingress, egress=egress)]
 
 
@@ -319,13 +321,34 @@ def _dns_rule() -> Object:
     return {"ports": [_port(number, protocol) for number in (53, 5353) for protocol in ("UDP", "TCP")]}
 
 
-def _party_egress_rules(addresses: Iterable[str]) -> list[Object]:
-    """Return an egress rule for the ports of these addresses on any host, because policies cannot match names."""
+def _api_server_rule(ports: Sequence[int], peers: Sequence[Mapping[str, Any]]) -> Object:
+    rule: Object = {"ports": [_port(number) for number in ports]}
+    if peers:
+        rule["to"] = [dict(peer) for peer in peers]
+    return rule
+
+
+def _party_egress_rules(addresses: Iterable[str], *, own_port: int) -> list[Object]:
+    """Return the egress rules with which nodes reach other parties at these addresses.
+
+    The first rule opens their ports on any host, because policies cannot match names. The second is for a party in the
+    same cluster, whose NodePort or load balancer is translated to its pod's peer port before the policy applies. The
+    name of that port matches any number. Our own number is added for network plugins that ignore named ports.
+    """
     numbers = sorted({_port_of(address) for address in addresses})
-    return [{"ports": [_port(number) for number in numbers]}] if numbers else []
+    if not numbers:
+        return []
+    any_node = {
+        "namespaceSelector": {},
+        "podSelector": {"matchExpressions": [{"key": WORLD_LABEL, "operator": "Exists"}]},
+    }
+    return [
+        {"ports": [_port(number) for number in numbers]},
+        {"to": [any_node], "ports": [_port(own_port), _port("p2p")]},
+    ]
 
 
-def _port(number: int, protocol: str = "TCP") -> dict[str, Any]:
+def _port(number: int | str, protocol: str = "TCP") -> dict[str, Any]:
     return {"port": number, "protocol": protocol}
 
 

@@ -53,9 +53,7 @@ def referenced_objects(world: World, restored: RestoreSpec | None = None) -> lis
     """Return the Secrets and CA bundle of a World's sinks and buckets, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
     secrets = [("Secret", namespace, reference.name) for reference in _secret_entries(world, restored)]
-    services = [
-        _service_of(_host_and_port(url)[0], namespace) for url in (*_urls(world, restored), *_issuer_urls(world))
-    ]
+    services = [service_of_url(url, namespace) for url in (*_urls(world, restored), *_issuer_urls(world))]
     bundles = [("ConfigMap", namespace, world.spec.trust.entry.name)] if world.spec.trust.entry else []
     return list(dict.fromkeys([*secrets, *bundles, *(reference for reference in services if reference is not None)]))
 
@@ -106,6 +104,16 @@ def ca_bundle_of(entry: CaBundleEntry, config_map: Object | None) -> str:
     return parse_ca_bundle(data, f"{CA_BUNDLE_FIELD} (entry {entry.key} of ConfigMap {entry.name})")
 
 
+def service_of_url(url: str, namespace: str) -> Reference | None:
+    """Return the Service that a URL may refer to if it is used in ``namespace``, or None."""
+    return _service_of(_host_and_port(url)[0], namespace)
+
+
+def translated_port(url: str, service: Object | None) -> int | str:
+    """Return the port that a NetworkPolicy must allow for a URL. ``service`` is the Service that the URL names."""
+    return _target_port(service or {}, _host_and_port(url)[1])
+
+
 def _secret_entries(world: World, restored: RestoreSpec | None) -> tuple[SecretEntry, ...]:
     source_bucket = restored.from_ if restored else None
     return tuple(dict.fromkeys([*world.spec.secrets, *(source_bucket.secrets if source_bucket else ())]))
@@ -133,9 +141,11 @@ def _egress_rules(
     rules: list[Rule] = []
     for url in urls:
         host, port = _host_and_port(url)
-        rule = _egress_rule(host, port, _service_of(host, namespace), referenced)
-        if rule is not None and rule not in rules:
-            rules.append(rule)
+        if not port:
+            continue
+        service = _service_of(host, namespace)
+        live = None if service is None else referenced.get(service)
+        rules += [rule for rule in _rules_for_host(host, port, service, live) if rule not in rules]
     return tuple(rules)
 
 
@@ -165,32 +175,54 @@ def _service_of(host: str, namespace: str) -> Reference | None:
     )
 
 
-def _egress_rule(
-    host: str, port: int, service: Reference | None, referenced: Mapping[Reference, Object | None]
-) -> Rule | None:
-    """Return the egress rule that lets nodes reach a host, or None for an invalid URL or a missing Service.
+def _rules_for_host(host: str, port: int, service: Reference | None, live: Object | None) -> list[Rule]:
+    """Return the egress rules that let nodes reach a host. ``live`` is the Service that the host names, if it exists.
 
-    A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses.
+    A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses. Policies
+    apply after address translation, so the rule for a Service must have its target port.
     """
-    ports = [{"port": port, "protocol": "TCP"}]
-    live = None if service is None else referenced.get(service)
-    if not port or (service is not None and live is None and host.count(".") != 1):
-        return None  # only a Service can have such a name, and that Service does not exist yet
-    if service is not None and live is not None:
-        namespace_peer = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": service[1]}}}
-        spec = live.get("spec") or {}
-        if live is UNREADABLE:
-            return {"to": [namespace_peer]}
-        if spec.get("selector"):
-            # Policies apply after address translation, so the rule must name the Service's pods and target port.
-            target_ports = [
-                item.get("targetPort", port) for item in spec.get("ports") or [] if item.get("port") == port
-            ]
-            if target_ports and spec.get("clusterIP") != "None":
-                ports = [{"port": target_ports[0], "protocol": "TCP"}]
-            return {"to": [{**namespace_peer, "podSelector": {"matchLabels": spec["selector"]}}], "ports": ports}
+    if service is None:
+        return [_external_rule(host, [port])]
+    # A name with one dot is either NAME.NAMESPACE or a domain. All other forms can only name a Service.
+    as_domain = [_external_rule(host, [port])] if host.count(".") == 1 else []
+    if live is None:
+        return as_domain
+    if live is UNREADABLE:
+        return [{"to": [_namespace_peer(service[1])]}, *as_domain]
+    spec, target = live.get("spec") or {}, _target_port(live, port)
+    if alias := spec.get("externalName"):
+        # The other Service has not been read, so its pods and its target port are unknown.
+        other = _service_of(alias, service[1]) if ".svc" in alias else None
+        return [_external_rule(host, [port]), *([{"to": [_namespace_peer(other[1])]}] if other else [])]
+    if spec.get("selector"):
+        pods = {**_namespace_peer(service[1]), "podSelector": {"matchLabels": spec["selector"]}}
+        return [{"to": [pods], "ports": _tcp_ports([target])}]
+    # The user maintains the endpoints of this Service. They may be anywhere, and normally have one of these ports.
+    return [_external_rule(host, [port, target])]
+
+
+def _target_port(service: Object, port: int) -> int | str:
+    """Return the number or name of the port to which a Service translates a TCP port."""
+    spec = service.get("spec") or {}
+    if spec.get("clusterIP") == "None":
+        return port  # the name of a headless Service resolves to its pods, so nothing is translated
+    matching = (
+        item for item in spec.get("ports") or [] if (item.get("port"), item.get("protocol", "TCP")) == (port, "TCP")
+    )
+    return next((item.get("targetPort", port) for item in matching), port)
+
+
+def _external_rule(host: str, ports: Iterable[int | str]) -> Rule:
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
-        return {"ports": ports}
-    return {"to": [{"ipBlock": {"cidr": f"{address}/{address.max_prefixlen}"}}], "ports": ports}
+        return {"ports": _tcp_ports(ports)}
+    return {"to": [{"ipBlock": {"cidr": f"{address}/{address.max_prefixlen}"}}], "ports": _tcp_ports(ports)}
+
+
+def _namespace_peer(namespace: str) -> Object:
+    return {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}
+
+
+def _tcp_ports(ports: Iterable[int | str]) -> list[Object]:
+    return [{"port": port, "protocol": "TCP"} for port in dict.fromkeys(ports)]

@@ -30,11 +30,13 @@ from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan.identity_grants import IdentityGrant, check_grant
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
-from agentworld_operator.plan.sinks import ca_bundle_of
+from agentworld_operator.plan.sinks import UNREADABLE, ca_bundle_of, service_of_url, translated_port
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.reconcile.declaration import declared_hash
+from agentworld_operator.reconcile.read import read_referenced
 from agentworld_operator.reconcile.scope import WorldScope
-from agentworld_operator.resources.objects import data_of
+from agentworld_operator.resources.objects import Object, data_of
+from agentworld_operator.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +97,7 @@ async def read_restore_point(
     except TimeoutError:
         bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
         message = f"timed out after {RESTORE_TIMEOUT_SECONDS:g} s while reading the backup"
-        raise NotAvailable(message, field=bucket_field, remedy="check the logs of the object store") from None
+        raise BucketUnreachable(message, field=bucket_field, remedy="check the logs of the object store") from None
     except AgentWorldError as error:
         field, remedy = _MANIFEST_FIELDS.get(error.field or "", (error.field, None))
         error.field, error.remedy = field, remedy or error.remedy
@@ -299,6 +301,38 @@ async def _open_own_bucket(scope: WorldScope, *, seconds: float) -> AsyncIterato
     except TimeoutError:
         message = f"timed out after {seconds:g} s while reading the bucket {bucket.bucket}"
         raise BucketUnreachable(message, field=_STORE_FIELD, remedy="check the logs of the object store") from None
+
+
+async def describe_bucket_error(scope: WorldScope, error: AgentWorldError) -> str:
+    """Return the text of an error, followed by the Helm value that may keep the operator from reaching the bucket."""
+    spec = scope.world.spec
+    is_source = (error.field or "").startswith(_FROM_FIELD)
+    bucket = spec.restore.from_ if is_source and spec.restore else spec.storage.object_store
+    if bucket is None or not isinstance(error, BucketUnreachable):
+        return str(error)
+    reference = service_of_url(bucket.url, scope.world.metadata.namespace)
+    service = (await read_referenced(scope.context.kube, [reference]))[reference] if reference else None
+    advice = _explain_own_policy(scope.context.settings, translated_port(bucket.url, service), service)
+    return f"{error}. {advice}" if advice else str(error)
+
+
+def _explain_own_policy(settings: Settings, port: int | str, service: Object | None) -> str:
+    """Return how the operator's NetworkPolicy may block a bucket on this port, or ``""`` if it does not."""
+    ports_value = "the Helm value networkPolicy.objectStorePorts"
+    if settings.object_store_ports is None:
+        return ""
+    if isinstance(port, str) or service is UNREADABLE:
+        advice = f"The operator's NetworkPolicy may block it, so check that {ports_value} has its target port"
+    elif port in settings.api_server_ports and not settings.api_server_to:
+        return ""
+    elif port not in settings.object_store_ports:
+        advice = f"The operator's NetworkPolicy does not allow port {port}, so add it to {ports_value}"
+    else:
+        advice = ""
+    if settings.object_store_to:
+        addresses = "The Helm value networkPolicy.objectStoreTo must include the bucket's address"
+        return f"{advice}. {addresses}" if advice else addresses
+    return advice
 
 
 async def describe_other_worlds(scope: WorldScope, *, own_hash: str = "") -> str:

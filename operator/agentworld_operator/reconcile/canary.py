@@ -10,6 +10,7 @@ from collections.abc import Collection
 
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
+from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of
 from agentworld_operator.plan.pods import validator_pod
 from agentworld_operator.reconcile.scope import WorldScope
@@ -42,6 +43,8 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
     existing = applier.get_owned("Pod", canary.canary_name(node.name))
     if existing is not None and _is_valid(scope, existing, desired):
         return "" if canary.has_passed(existing) else _IN_PROGRESS
+    if existing is not None and is_deleting(existing):
+        return f"will be replaced after the previous canary pod {canary.canary_name(node.name)} has terminated"
     if existing is not None:
         await applier.delete(existing)
         return _IN_PROGRESS
@@ -82,4 +85,6 @@ def _desired_pod(scope: WorldScope, node: NodePlan, pod: Object) -> Object:
 def _is_valid(scope: WorldScope, canary_pod: Object, desired: Object) -> bool:
     """Return whether a canary tests the desired template, is not being deleted, and has no expired result."""
     is_current = annotation(canary_pod, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
+    if lacks_pull_secret(canary_pod, scope.world, scope.context.settings.image):
+        return False
     return is_current and not is_deleting(canary_pod) and not canary.is_expired(canary_pod, now_ms=scope.now_ms)

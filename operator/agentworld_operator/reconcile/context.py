@@ -24,6 +24,7 @@ from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.reconcile.cluster_issuer import ClusterIssuer
+from agentworld_operator.reconcile.kube_nodes import KubeNodes
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
 
@@ -121,7 +122,7 @@ class Context:
     """The clients, settings and in-memory state that reconciles use.
 
     None of the state is persistent, and a reconcile must work without it after a restart of the operator. The
-    controller gives each World a copy with its own caches. The last four fields are shared by all Worlds.
+    controller gives each World a copy with its own caches. The last five fields are shared by all Worlds.
     """
 
     kube: KubernetesApi
@@ -152,6 +153,8 @@ class Context:
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
     unsettled_followers: dict[str, int | None] = dataclasses.field(default_factory=dict)
     """The last result of ``find_unsettled``: the gateways and observers whose Ready condition may be outdated."""
+    bucket_failures: dict[str, tuple[int, str]] = dataclasses.field(default_factory=dict)
+    """The time and cause of the last failure to check the bucket for a former world. See ``former_worlds``."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
@@ -161,6 +164,7 @@ class Context:
     pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
     cluster_issuer: ClusterIssuer = dataclasses.field(default_factory=ClusterIssuer)
+    kube_nodes: KubeNodes = dataclasses.field(default_factory=KubeNodes)
 
     def client_of(self, pod: PodState, **options: float) -> GatewayClient:
         """Create an API client for the node in a pod. ``options`` are passed to ``node_client``."""
@@ -181,6 +185,7 @@ class Context:
             slow_pods=set(),
             startups={},
             unsettled_followers={},
+            bucket_failures={},
             refreshed=set(),
         )
 

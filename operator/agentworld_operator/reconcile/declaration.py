@@ -6,13 +6,12 @@ true. A running world is never changed or stopped because of it, so that a wrong
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, false, true
 from agentworld_core.manifests.resources import World
-from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.scope import WorldScope, read_restored_from
 from agentworld_operator.resources.objects import RESTORE_HEIGHT, RESTORED_FROM, Object, annotation
 
 LATEST = "latest"
@@ -35,8 +34,9 @@ def lacks_declared_rollback(world: World, genesis_config_map: Object) -> bool:
     if restore is None or restore.height is None:
         return False
     # Earlier releases recorded the height only together with the source bucket.
-    source = json.loads(annotation(genesis_config_map, RESTORED_FROM) or "{}")
-    return str(restore.height) not in (annotation(genesis_config_map, RESTORE_HEIGHT), str(source.get("height")))
+    source = read_restored_from(genesis_config_map)
+    has_source_height = source is not None and source.height == restore.height
+    return not has_source_height and annotation(genesis_config_map, RESTORE_HEIGHT) != str(restore.height)
 
 
 def check_declaration(scope: WorldScope, genesis_hash: str) -> Iterator[Condition]:

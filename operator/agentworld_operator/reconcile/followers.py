@@ -5,6 +5,7 @@ Kubernetes replaces their pods, so the operator only decides when a Deployment g
 - An edit of the World is applied immediately.
 - A new default image, which comes with a chart upgrade and affects all Worlds, waits for this World's rollout turn.
 - A template that differs only because the operator's code has changed is applied with the next of these two changes.
+  So is a new default pull secret, unless a pod cannot pull its image without it.
 
 While ``spec.updateStrategy`` holds rollouts, only a Deployment without a ready pod gets a new template. The
 same applies to the edit that protects a World, until its first certificate has been issued.
@@ -17,7 +18,7 @@ import enum
 from agentworld_operator.plan import services
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, release_gateway_count
-from agentworld_operator.plan.pod_base import Image
+from agentworld_operator.plan.pod_base import Image, lacks_pull_secret
 from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
 from agentworld_operator.plan.pods import follower_deployment, follower_hash, image_of
 from agentworld_operator.reconcile.scope import WorldScope
@@ -91,6 +92,8 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
         deferred = TemplateChange.IMAGE_DEFERRED
     else:
         deferred, is_due = TemplateChange.NONE, False
+    image = scope.context.settings.image
+    is_due = is_due or any(lacks_pull_secret(pod, scope.world, image) for pod in scope.applier.pods_of(kind))
 
     has_ready_pods = bool((live.get("status") or {}).get("readyReplicas"))
     is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not is_protected(live_template))

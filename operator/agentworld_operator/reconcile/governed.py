@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from agentworld_control import conditions as reasons
-from agentworld_control.proposals.status import Blocked
+from agentworld_control.proposals.serving import GatewayWait
+from agentworld_control.proposals.status import WARNING_CONDITIONS, Blocked
 from agentworld_control.proposals.step import find_suspension
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_operator.errors import AlreadyExists, KubernetesError, describe_error
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.reconcile.events import WARNING, EventRecord, condition_of
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.report import degraded_reason_of
 from agentworld_operator.resources.objects import Object, is_deleting
@@ -58,6 +63,22 @@ def parse_running_world(raw_world: Object | None, name: str) -> World | Blocked:
 def is_in_grace(blocked: Blocked) -> bool:
     """Return whether a result of ``parse_running_world`` is a fault that becomes Stalled if it lasts."""
     return blocked.reason in (reasons.WORLD_MISSING, reasons.INVALID_SPEC)
+
+
+def needs_help(outcome: object, wait: GatewayWait | None) -> bool:
+    """Return whether a resource is Stalled at once: only an edit can help, or the gateways have had their time."""
+    return (isinstance(outcome, Blocked) and outcome.stalled) or (wait is not None and wait.is_overdue)
+
+
+def wait_seconds(wait: GatewayWait) -> float:
+    """Return the delay until the gateways are asked again."""
+    return RETRY_SECONDS if wait.is_overdue else FOLLOW_UP_SECONDS
+
+
+def warning_events(previous: Mapping[str, Any], status: Mapping[str, Any]) -> list[EventRecord]:
+    """Return an Event for each warning condition that is new in a status."""
+    new_kinds = [kind for kind in WARNING_CONDITIONS if condition_of(status, kind) and not condition_of(previous, kind)]
+    return [EventRecord(kind, str(condition_of(status, kind)["message"]), type=WARNING) for kind in new_kinds]
 
 
 def describe_failure(error: Exception) -> Blocked:

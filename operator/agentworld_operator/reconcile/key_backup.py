@@ -6,7 +6,6 @@ The operator has the keys, but only the nodes write to the bucket. The operator 
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Mapping
 from typing import Any
@@ -16,6 +15,7 @@ from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
@@ -59,6 +59,6 @@ def _read_previous_backup(config: Mapping[str, Any]) -> SealedKeys:
     If the settings are missing, damaged or from a later release, return an empty backup, so that a new one is written.
     """
     try:
-        return NodeSettings.from_dict(json.loads(config["data"][SETTINGS_FILE])).sealed
+        return NodeSettings.from_dict(decode_json(config["data"][SETTINGS_FILE])).sealed
     except (LookupError, TypeError, ValueError, AgentWorldError):
         return SealedKeys()

@@ -6,12 +6,14 @@ import dataclasses
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_control.modules.observed import ObservedModules, observe_modules
+from agentworld_control.proposals.serving import GatewayHeights
 from agentworld_core.dataclass import dataclass
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.poll import NodeReports, poll_statuses
 from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.resources.objects import name_of
 
 _REQUEST_TIMEOUT_SECONDS = 60.0
 
@@ -26,18 +28,33 @@ class LedgerAccess:
     signers: tuple[Ed25519Signer, ...] = dataclasses.field(repr=False)
     modules: ObservedModules | None = None
     """The active modules that the nodes reported to that reconcile."""
+    gateways: tuple[PodState, ...] | None = None
+    """The gateway pods, or None if the World is meant to have none."""
 
 
 def build_ledger_access(scope: WorldScope, genesis_hash: str, reports: NodeReports) -> LedgerAccess:
     """Collect the access to a World's ledger. It uses the validators, because a World may have no gateways."""
     governance_keys = [key for key in scope.topology.keys if not key.spec.validator]
+    # The pods that this reconcile has created since its poll have no address yet.
+    gateways = [scope.backend.pods.get(name_of(pod)) for pod in scope.applier.pods_of("gateway")]
     return LedgerAccess(
         world_uid=scope.world.metadata.uid,
         genesis_hash=genesis_hash,
         validators=tuple(scope.backend.pods[name] for name in scope.validators if name in reports.statuses),
         signers=tuple(signer for key in governance_keys for signer in scope.backend.signers(key.name).values()),
         modules=observe_modules(reports.statuses),
+        gateways=tuple(filter(None, gateways)) if scope.world.spec.gateway.replicas else None,
     )
+
+
+async def poll_gateways(context: Context, access: LedgerAccess | None) -> GatewayHeights | None:
+    """Return the heights of the gateways that are ready, or that are in sync and may have become ready meanwhile."""
+    if access is None or access.gateways is None:
+        return None
+    answers = await poll_statuses(context, access.gateways)
+    statuses = {name: status for name, status in answers.items() if status.genesis_hash in ("", access.genesis_hash)}
+    heights: dict[str, int | None] = {pod.name: None for pod in access.gateways if pod.ready}
+    return heights | {name: item.head.height for name, item in statuses.items() if name in heights or item.in_sync}
 
 
 async def connect_to_ledger(context: Context, access: LedgerAccess) -> GatewayClient | None:

@@ -9,10 +9,12 @@ from agentworld_control import conditions as reasons
 from agentworld_control.membership import MembershipResult
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.plan.canary import canary_name
+from agentworld_operator.plan.kube_nodes import KubeNode, advise_on_dead_node, kube_node_of
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, head_height, holder_of
 from agentworld_operator.plan.pod_state import (
     FULL_QUOTA,
     PodState,
+    claim_of,
     is_restarting,
     is_rolling,
     is_status_current,
@@ -57,7 +59,9 @@ def observe_nodes(
     )
 
 
-def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObservation:
+def observe_cluster(
+    scope: WorldScope, nodes: NodeObservation, kube_nodes: Mapping[str, KubeNode]
+) -> ClusterObservation:
     """Return the state of a World's pods, Services and Leases, including the writes of this reconcile so far."""
     applier, world_name = scope.applier, scope.world.name
     leases = applier.owned("Lease")
@@ -80,6 +84,8 @@ def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObserva
         ),
         unsettled_followers=_track_unsettled(scope, nodes, {**gateways, **observers}),
         canary_failures=_find_canary_failures(scope),
+        kube_nodes=kube_nodes,
+        dead_node_advice=_find_pods_on_dead_nodes(scope, nodes, kube_nodes),
         observer_address=peer_address(
             applier.get_owned("Service", objects.follower_name(world_name, "observer")),
             [pod.host_ip for _, pod in sorted(observers.items()) if pod.ready],
@@ -128,6 +134,27 @@ def _find_canary_failures(scope: WorldScope) -> dict[str, tuple[str, str]]:
             state = read_pod_state(canary_name(name), scope.applier.get_owned("Pod", canary_name(name)))
             failures[name] = state.reason or reasons.NODE_CRASHING, f"{name} {failure}"
     return failures
+
+
+def _find_pods_on_dead_nodes(
+    scope: WorldScope, nodes: NodeObservation, kube_nodes: Mapping[str, KubeNode]
+) -> dict[str, str]:
+    """Return the remedy for each pod on a dead Kubernetes node, including the pods of a deleted World of this name."""
+    holders = {
+        name
+        for name, status in nodes.statuses.items()
+        if name in scope.validators and status.is_holder and status.head.height >= nodes.reached
+    }
+    advice_by_pod = {}
+    for name, pod in scope.applier.children.get("Pod", {}).items():
+        has_data = objects.label(pod, objects.COMPONENT_LABEL) == "validator" and bool(claim_of(pod))
+        has_other_copy = bool(holders - {name}) or nodes.is_stored_elsewhere
+        node = kube_nodes.get(kube_node_of(pod))
+        if advice := advise_on_dead_node(
+            pod, node, now_ms=scope.now_ms, may_have_only_copy=has_data and not has_other_copy
+        ):
+            advice_by_pod[name] = advice
+    return advice_by_pod
 
 
 def _find_comparer(scope: WorldScope, leases: Mapping[str, Object]) -> str:

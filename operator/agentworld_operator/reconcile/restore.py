@@ -28,9 +28,9 @@ from agentworld_operator.plan.sinks import Reference
 from agentworld_operator.reconcile.adoption import BUCKET_RETRY_SECONDS, AdoptionResult
 from agentworld_operator.reconcile.agent_seeds import KNOWN_SEEDS, restore_agent_seeds
 from agentworld_operator.reconcile.backend import key_id_in
-from agentworld_operator.reconcile.bucket import read_restore_point
+from agentworld_operator.reconcile.bucket import describe_bucket_error, read_restore_point
 from agentworld_operator.reconcile.declaration import LATEST, declared_hash
-from agentworld_operator.reconcile.former_worlds import check_after_genesis, check_before_genesis, has_passed_check
+from agentworld_operator.reconcile.former_worlds import check_before_genesis, has_passed_check
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     REACHED_HEIGHT,
@@ -56,9 +56,7 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
     handoff_secret = scope.applier.get("Secret", handoff_secret_name(world.name))
     if handoff_secret is not None:
         return await _restore_from_handoff(scope, handoff_secret)
-    if scope.was_initialized:
-        return await check_after_genesis(scope)
-    if world.spec.paused:
+    if scope.was_initialized or world.spec.paused:
         return AdoptionResult()
     if world.spec.restore is None:
         return await check_before_genesis(scope)
@@ -88,7 +86,9 @@ async def _restore_from_bucket(scope: WorldScope) -> AdoptionResult:
     except KubernetesError:
         raise
     except AgentWorldError as error:
-        message = f"no resources are created until the backup can be restored: {error}"
+        message = (
+            f"no resources are created until the backup can be restored: {await describe_bucket_error(scope, error)}"
+        )
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message), retry_seconds=BUCKET_RETRY_SECONDS)
     if created:
         return AdoptionResult(

@@ -5,11 +5,13 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 
+from agentworld_control.conditions import Condition
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Equivocation
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
+from agentworld_operator.plan.readiness import serves_clients
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.access import AccessResult
 from agentworld_operator.reconcile.adoption import AdoptionResult
@@ -63,6 +65,8 @@ class StepResults:
     """The verified proofs that a validator voted twice, by content id."""
     bucket_height: int | None
     """The last block in the bucket of a hibernated World. It is also None if the bucket cannot be read."""
+    former_worlds: tuple[Condition, ...]
+    """The finding that a new world's bucket holds a former world, or has not been checked for one."""
     rollout: RolloutResult | None
 
     @property
@@ -103,7 +107,7 @@ def assemble_facts(
         # Adoption and genesis
         blocker=results.adoption.blocker,
         ignored_restore=results.adoption.ignored,
-        restore_findings=tuple(check_declaration(scope, nodes.genesis_hash)),
+        restore_findings=(*check_declaration(scope, nodes.genesis_hash), *results.former_worlds),
         genesis=nodes.genesis,
         genesis_hash=nodes.genesis_hash,
         module_errors=results.genesis.module_errors,
@@ -128,7 +132,7 @@ def assemble_facts(
         cluster=cluster,
         unusable_references=(*results.sinks.bundle_problems, *results.missing_inputs),
         followers=cluster.running_followers,
-        serves_clients=any(pod.ready for pod in cluster.gateways.values()),
+        serves_clients=serves_clients(cluster.gateways, statuses),
         comparer=cluster.comparer,
         restarting=cluster.restarting,
         volume_problems=changes.workloads.volume_problems if changes is not None else {},

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import functools
-import json
 from collections.abc import Mapping
 from typing import Any, cast
 
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import RestoreSpec
@@ -15,13 +15,14 @@ from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Renewal
 from agentworld_core.planning.rollout import RolloutStep, rollout_hold
 from agentworld_core.planning.topology import NodePlan, Topology
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files
 from agentworld_operator.plan.observation import LeaseHolder
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import KubernetesBackend
 from agentworld_operator.reconcile.context import ApiSnapshot, Context
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM, Object, annotation
+from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM, Object, annotation, name_of
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,8 +116,7 @@ class WorldScope:
 
         This is recorded during the restore, so later edits of ``spec.restore`` have no effect on it.
         """
-        value = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
-        return read_spec(RestoreSpec, json.loads(value)) if value else None
+        return read_restored_from(self.genesis_config_map) if self.genesis_config_map else None
 
     @property
     def rekey(self) -> Renewal:
@@ -129,6 +129,17 @@ class WorldScope:
             return Renewal()
         height, draft = stored
         return Renewal.of(height, cast("Directory", draft.document))
+
+
+def read_restored_from(genesis_config_map: Object) -> RestoreSpec | None:
+    """Return the source that a restore has recorded on the genesis. Raise InvalidField if that record is damaged."""
+    value = annotation(genesis_config_map, RESTORED_FROM)
+    try:
+        return read_spec(RestoreSpec, decode_json(value)) if value else None
+    except (ValueError, InvalidField) as error:
+        field = f"annotation {RESTORED_FROM} of ConfigMap {name_of(genesis_config_map)}"
+        remedy = "set it back to the JSON with the bucket and the height from which the world was restored"
+        raise InvalidField("is damaged", field=field, remedy=remedy) from error
 
 
 def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:

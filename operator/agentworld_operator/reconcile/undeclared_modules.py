@@ -23,10 +23,8 @@ async def read_undeclared(kube: KubernetesApi, facts: WorldFacts, *, previous: S
         return []
     try:
         resources = resources_of(world.name, await kube.find("WorldModule", world.metadata.namespace))
-    except KubernetesError as error:
-        if error.status not in (403, 404):
-            raise
-        return previous  # the CRD or the permission is missing, which the controller logs
+    except KubernetesError:
+        return previous  # the controller logs why this optional kind cannot be listed
     declared = set(map(choose_module_id, resources))
     candidates = [module_id for module_id in candidates if module_id not in declared]
     if set(candidates) <= set(previous):

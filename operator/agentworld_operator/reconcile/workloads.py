@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import json
 from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
@@ -20,12 +19,15 @@ from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.topology import NodePlan, Topology, remote_peer_entries
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.observation import NodeObservation
+from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
+from agentworld_operator.plan.readiness import is_follower_left_behind
 from agentworld_operator.plan.restarts import RESTART_REQUESTS, encode_restart_requests
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.agent_seeds import ensure_agent_seeds
@@ -130,8 +132,8 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     """Record the height that the world has reached in an annotation on the genesis ConfigMap.
 
     Validators that start with an empty volume need this height, so that they do not vote on blocks that already exist.
-    It is raised only when a validator's pod is about to be created, and not for every block or for every failed
-    attempt.
+    It is raised only when a validator's pod is about to be created or a follower is cut off, and not for every block or
+    for every failed attempt.
     """
     pods, awaiting_pod = scope.applier.owned("Pod"), scope.context.awaiting_pod
     without_pod = [
@@ -140,7 +142,8 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     missing = {node.name for node in without_pod if _should_run(scope, nodes, node)}
     has_new_start = not missing <= awaiting_pod
     height, recorded = nodes.reached, scope.recorded_height
-    is_due = not recorded or height < recorded or has_new_start
+    is_left_behind = is_follower_left_behind(nodes.statuses.values(), reached=height, recorded=recorded)
+    is_due = not recorded or height < recorded or has_new_start or is_left_behind
     if scope.genesis_config_map and height and is_due:
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
     # This follows the write. If the reconcile ends there, the next one must still see the start as new.
@@ -188,6 +191,7 @@ async def _ensure_shared_objects(
             topology,
             settings.own_namespace,
             api_server_ports=settings.api_server_ports,
+            api_server_to=settings.api_server_to,
             readers=settings.node_readers,
             sinks=sinks.egress,
             issuer=sinks.issuer_egress,
@@ -227,7 +231,7 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_js
     rows = remote_peer_entries(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a damaged file is rebuilt
         existing = [
-            row for row in json.loads(peers_json) if party_of_id(row.get("node_id", "")) not in ("", topology.party)
+            row for row in decode_json(peers_json) if party_of_id(row.get("node_id", "")) not in ("", topology.party)
         ]
         if existing and directory is None:
             return [*existing, *(row for row in rows if not row["peer_id"])]
@@ -328,7 +332,8 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     is_outdated = annotation(pod, TEMPLATE_HASH) != template_hash(topology, node, image)
     # The pod's claim may have been abandoned, and the new claim may have another name.
     has_volume = applier.get("PersistentVolumeClaim", claim_of(pod)) is not None
-    if _is_dead_end(pod, outdated=is_outdated or not has_volume, now_ms=scope.now_ms):
+    cannot_start = not has_volume or lacks_pull_secret(pod, scope.world, image)
+    if _is_dead_end(pod, outdated=is_outdated or cannot_start, now_ms=scope.now_ms):
         await applier.delete(pod)
         return False
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.

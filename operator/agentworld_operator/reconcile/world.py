@@ -35,6 +35,7 @@ from collections.abc import Mapping
 from agentworld_control import conditions as reasons
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, with_gateway_count
+from agentworld_operator.plan.kube_nodes import termination_deadline_ms
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
 from agentworld_operator.plan.pod_state import RESTART_GRACE_MS
 from agentworld_operator.plan.restarts import with_restart_requests
@@ -54,6 +55,7 @@ from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orph
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import condition_of, post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
+from agentworld_operator.reconcile.former_worlds import recheck_bucket
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
 from agentworld_operator.reconcile.ledger_access import build_ledger_access
 from agentworld_operator.reconcile.membership import (
@@ -167,10 +169,13 @@ async def _reconcile_valid_world(
         )
 
     # 6. Observe the pods as step 5 has left them, and read the remaining inputs of the status.
-    cluster = observe_cluster(scope, nodes)
+    pods = scope.applier.children.get("Pod", {}).values()
+    kube_nodes = await scope.context.kube_nodes.read(scope.context.kube, pods, now_ms=scope.now_ms)
+    cluster = observe_cluster(scope, nodes, kube_nodes)
     evidence = await collect_evidence(scope, nodes)
     changed_artifacts = await compare_artifacts(scope, nodes.genesis)
     bucket_height = await read_hibernated_height(scope, nodes, cluster)
+    former_worlds = await recheck_bucket(scope, nodes, acting=acting)
 
     # 7. Delete at most one outdated validator pod. Step 5 of a later reconcile creates its successor.
     rollout = None
@@ -192,6 +197,7 @@ async def _reconcile_valid_world(
         changes=changes,
         evidence=evidence,
         bucket_height=bucket_height,
+        former_worlds=former_worlds,
         rollout=rollout,
     )
     facts = assemble_facts(scope, nodes, cluster, results)
@@ -232,6 +238,8 @@ def _requeue_seconds(
     due_ms = [*facts.membership.due_ms, facts.membership.refused_until_ms, *results.due_ms, *written.due_ms]
     # A pod that never comes back from a restart causes no event.
     due_ms += [facts.cluster.pod(name).since_ms + RESTART_GRACE_MS for name in facts.restarting]
+    # Neither does a pod that never terminates.
+    due_ms += filter(None, map(termination_deadline_ms, scope.applier.children.get("Pod", {}).values()))
     due_ms += [time_ms for time_ms in facts.cluster.unsettled_followers.values() if time_ms is not None]
     if acting and facts.reached < scope.recorded_height:
         # The user has accepted a loss of blocks. Now that the status has the lower height, it can be recorded.

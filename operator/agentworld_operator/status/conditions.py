@@ -20,8 +20,10 @@ from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.access import exposure_findings
 from agentworld_operator.resources import objects
+from agentworld_operator.status.dead_nodes import progress_with_advice, with_advice
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import Progress
+from agentworld_operator.status.placement import check_placement
 from agentworld_operator.status.progress import world_progress
 
 
@@ -39,11 +41,21 @@ def world_conditions(
     findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
-    findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue]
+    findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue, *check_placement(facts, stored)]
     # Only a protected or an exposed World has these conditions.
     optional = [*facts.access_conditions, *islice(exposure_findings(facts.topology.world.spec), 1)]
     progress = world_progress(facts, [*findings, *cluster_waits, *optional])
-    return [*merge_findings(findings), *optional], list(deadlines.waits), progress
+    advice = facts.cluster.dead_node_advice
+    conditions = [
+        with_advice(item, advice) if _takes_advice(item) else item for item in (*merge_findings(findings), *optional)
+    ]
+    return conditions, list(deadlines.waits), progress_with_advice(progress, advice)
+
+
+def _takes_advice(condition: Condition) -> bool:
+    """Return whether a condition gets the advice on a dead node. The others would only repeat that of Degraded."""
+    is_rollout = condition.reason == reasons.ROLLING
+    return is_rollout or condition.type in (reasons.DEGRADED, reasons.INITIALIZED, reasons.ACCESS_APPLIED)
 
 
 def _ineffective_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:

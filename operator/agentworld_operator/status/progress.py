@@ -99,7 +99,9 @@ def validator_progress(facts: WorldFacts, node: NodePlan, *, ready: Condition, d
         return Progress(faults=faults, work=[_work(reasons.INVALID_SPEC, message)])
     if ready.reason == reasons.SUSPENDED:
         stopping = (
-            [_work(reasons.SUSPENDED, "waiting for the pod to stop")] if node.name in facts.cluster.live_pods else []
+            [_work(reasons.SUSPENDED, f"waiting for pod {node.name} to stop")]
+            if node.name in facts.cluster.live_pods
+            else []
         )
         return Progress(faults=faults, work=stopping, idle_reason=reasons.SUSPENDED, is_stopped=True)
     work = []

@@ -8,7 +8,7 @@ from typing import Any
 from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import Condition, false, true, unknown
+from agentworld_control.conditions import TRUE, Condition, false, true, unknown
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.manifests.statuses import ValidatorStatus
@@ -17,6 +17,7 @@ from agentworld_operator.resources.status import (
     fit_to_schema,
     without_empty,
 )
+from agentworld_operator.status.dead_nodes import append_advice, progress_with_advice
 from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
@@ -40,7 +41,11 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     generations = facts.stored_keys.get(node.key)
     active = generations.by_id(facts.membership.active.get(node.key, "")) if generations else None
     ready, degraded = _ready_condition(facts, node, phase), _degraded_condition(facts, node)
+    advice = facts.cluster.dead_node_advice.get(node.name, "")
+    ready = ready if ready.status == TRUE else append_advice(ready, advice)
+    degraded = append_advice(degraded, advice) if degraded.status == TRUE else degraded
     progress = validator_progress(facts, node, ready=ready, degraded=degraded)
+    progress = progress_with_advice(progress, facts.cluster.dead_node_advice)
     conditions = [
         ready,
         _in_sync_condition(facts, node),
@@ -110,6 +115,8 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
         return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
     if facts.is_silent(node):
         return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding; see the Ready condition")
+    if (status := facts.statuses.get(node.name)) is not None and status.engine_problem:
+        return true(kind, reasons.ENGINE_FAILED, status.engine_problem)
     return false(kind)
 
 
@@ -168,7 +175,7 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition
             "the pod does not exist, and is not recreated while the World is paused (spec.paused is true)",
         )
     elif phase == "Pending" and not pod.exists and pod.kube_node:
-        message = f"the pod is terminating on {pod.kube_node}, and will be recreated when it has terminated"
+        message = _describe_termination(facts, node)
     if pod.reason:
         reason, message = pod.reason, pod.message
     elif phase == "Starting" and facts.is_silent(node):
@@ -180,6 +187,13 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition
     elif phase == "Starting" and facts.is_member(node) and node.name in facts.statuses:
         message = "the validator is in sync, but the other validators do not trust any of its keys yet"
     return false(kind, reason, message)
+
+
+def _describe_termination(facts: WorldFacts, node: NodePlan) -> str:
+    message = f"the pod is terminating on {facts.pod(node.name).kube_node}"
+    if node.name in facts.cluster.dead_node_advice:
+        return message
+    return f"{message}, and will be recreated when it has terminated"
 
 
 def _in_sync_condition(facts: WorldFacts, node: NodePlan) -> Condition:
@@ -233,7 +247,7 @@ def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the status fields that a node reports about itself, or their stored values if it does not answer."""
     if status is None:
-        names = ("head", "lag", "directoryEpoch", "revokedSetHash")
+        names = ("head", "lag", "directoryEpoch", "revokedSetHash", "engine")
         return {name: before[name] for name in names if name in before}
     world_head = facts.head
     behind = max(world_head.height - status.head.height, 0) if world_head else 0
@@ -242,4 +256,5 @@ def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mappi
         "lag": max(behind, status.lag),
         "directoryEpoch": status.directory.epoch,
         "revokedSetHash": status.revoked_set_hash,
+        "engine": status.engine,
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -257,3 +258,26 @@ async def test_an_old_protocol_version_names_the_upgrade(tmp_path: Path) -> None
         assert party.true_conditions() == ["Reconciling"]
     finally:
         await old.stop()
+
+
+async def test_a_former_key_is_a_warning_until_it_is_replaced(world: World) -> None:
+    await world.person("ada")
+    party = Party(world)
+    for key, conditions in ((NEW, []), (signer("ada").public_key, ["KeyReused"]), (OTHER, [])):
+        party.wanted["ada"] = key
+        await party.reaches(ada="KeyAssigned")
+        assert party.true_conditions() == ["Ready", *conditions]
+
+
+async def test_inspect_shows_a_ban_but_not_a_reserved_id(world: World) -> None:
+    await world.person("ada")
+
+    async def inspect(*words: object) -> Any:
+        return await asyncio.to_thread(invoke, "inspect", "agent", *words, "--gateway", world.node.url)
+
+    height = world.node.height
+    await Party(world, ada=BAN, bob=NEW).reaches(ada="AgentBanned", bob="KeyAssigned")
+    assert "banned yes" in " ".join((await inspect("ada")).stdout.split())
+    assert json.loads((await inspect("ada", "-o", "json")).stdout)["banned"] is True
+    assert json.loads((await inspect("ada", "--height", height, "-o", "json")).stdout)["banned"] is False
+    assert "there is no agent bob" in (await inspect("bob")).stderr

@@ -50,6 +50,8 @@ class FakeKube:
         """The number of gets and lists by kind."""
         self.fetched: dict[Key, str | None] = {}
         """The resourceVersion that the last get of each object has returned."""
+        self.paths: dict[str, Object] = {}
+        """The content of the paths that ``read_path`` may read. All others are forbidden."""
         self.lagging = False
         """While this is true, the watches hold back their events."""
         self.watches: list[asyncio.Queue[None]] = []
@@ -62,6 +64,7 @@ class FakeKube:
             (self.objects, self._applied, self.writes, self.forbidden)
         )
         twin.reads, twin.fetched, twin.watches, twin._history = Counter(), {}, [], []
+        twin.paths = dict(self.paths)
         return twin
 
     # The interface that the operator uses
@@ -136,6 +139,12 @@ class FakeKube:
             live = self.objects.get((kind, namespace, name))
             if live is not None and live["metadata"]["uid"] == uid:
                 self.remove(kind, name, namespace=namespace)
+
+    async def read_path(self, path: str) -> bytes:
+        self.reads[path] += 1
+        if path not in self.paths:
+            raise KubernetesError(f"GET {path}: forbidden", status=403)
+        return json.dumps(self.paths[path]).encode()
 
     # Direct access for tests and fake controllers, which is not recorded in ``writes``
 

@@ -124,6 +124,8 @@ class FakeNodes:
         """The time at which the bucket was last complete, or 0 if it never was."""
         self.bucket_height = 0
         self.bucket_problem = ""
+        self.other_worlds: tuple[str, ...] | None = None
+        """The other worlds that the nodes have found in the bucket. Nodes of older releases always report None."""
         self.unreachable: list[str] = []
         self.unsigned: list[str] = []
         """The pods that return unsigned statuses."""
@@ -142,6 +144,7 @@ class FakeNodes:
         """The disk usage by node id. Other nodes report 10 percent."""
         self.state_bytes = self.state_limit_bytes = 0
         self.beat_problem = ""
+        self.engine = self.engine_problem = ""
         self.restarts: list[str] = []
         self.proofs: list[Equivocation] = []
         self.progress: dict[str, ProgressVerdict] = {}
@@ -205,12 +208,15 @@ class FakeNodes:
             state_bytes=self.state_bytes,
             state_limit_bytes=self.state_limit_bytes,
             beat_problem=self.beat_problem,
+            engine=self.engine,
+            engine_problem=self.engine_problem,
             storage_used_percent=self.used_percent.get(node.node_id, 10),
             bucket_complete=self.bucket_ms > 0,
             bucket_problem=self.bucket_problem,
             bucket_keys=self.bucket_ms > 0 and self._has_sealed_keys(),
             bucket_complete_ms=self.bucket_ms,
             bucket_height=self.bucket_height,
+            bucket_other_worlds=self.other_worlds,
             evidence=tuple(EvidenceSummary(hash=evidence_id(proof)) for proof in self.proofs),
             connected_peers=tuple(self._connected(node)),
             progress=self.progress.get(node.node_id, IDLE),

@@ -32,16 +32,20 @@ async def operating(
     """Run an operator until the context exits. ``delivers`` decides whether the event of a custom resource arrives."""
     operator, kube = create_controller(harness, **settings), harness.kube
 
-    async def watch_like_kopf(kind: str) -> None:
-        version = str(kube.version)
-        for key, obj in [*kube.objects.items()]:
-            if key[0] == kind and delivers():
-                operator.on_event(kind, "", obj)
-        async for event, obj in kube.watch(Query(kind, None), version, seconds=None):
+    async def watch_like_kopf(kind: str, namespace: str | None) -> None:
+        await operator.caches.has_listed.wait()
+        version = ""
+        while not version:
+            try:
+                version = await operator.scopes[namespace].prepare_watch(kind)
+            except Exception:  # noqa: BLE001 - like kopf, retry after any failure of the list
+                await asyncio.sleep(5)
+        async for event, obj in kube.watch(Query(kind, namespace), version, seconds=None):
             if delivers():
                 operator.on_event(kind, event, obj)
 
-    async with _background(operator.run(), *map(watch_like_kopf, OWN_KINDS)):
+    watches = [watch_like_kopf(kind, namespace) for kind in OWN_KINDS for namespace in operator.scopes]
+    async with _background(operator.run(), *watches):
         yield operator
 
 

@@ -5,7 +5,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agentworld_operator.errors import NotLeading
+from agentworld_operator.errors import NotLeading, WriteBlocked
 from agentworld_operator.fence import fence_requests, fenced
 
 
@@ -41,3 +41,22 @@ async def test_fence_checks_writes_after_connecting_and_never_checks_reads(metho
         refuses = True
         await session.request(method, url, data="of no pass")
     assert arrived == ["GET ", f"{method} in time", f"{method} of no pass"]
+
+
+async def test_fence_refuses_a_websocket_even_while_writes_are_allowed() -> None:
+    opened = []
+
+    async def accept(request: web.Request) -> web.WebSocketResponse:
+        opened.append(request.path)
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        await socket.close()
+        return socket
+
+    app = web.Application()
+    app.router.add_get("/{name}", accept)
+    async with TestServer(app) as server, aiohttp.ClientSession(trace_configs=[fence_requests()]) as session:
+        with fenced(lambda: None), pytest.raises(WriteBlocked, match="WebSocket"):
+            await session.ws_connect(server.make_url("/fenced"))
+        await (await session.ws_connect(server.make_url("/free"))).close()
+    assert opened == ["/free"]

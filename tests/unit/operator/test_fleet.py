@@ -255,7 +255,7 @@ async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_
         await eventually(lambda: harness.kube.names("Role") and harness.kube.names("Ingress"), seconds=1)
 
 
-async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_kopf(
+async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness, order = Harness(), []
@@ -266,10 +266,9 @@ async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_k
         return Outcome()
 
     monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
-    monkeypatch.setattr(scope, "PAGE_SIZE", 10)
     for number in range(10, 30):
         put_observed(harness, "MembershipKey", f"w{number}", {"world": f"w{number}"})
-    async with operating(harness, workers=1, delivers=lambda: False):
+    async with operating(harness, workers=1):
         await eventually(lambda: order)
         harness.kube.merge("MembershipKey", "w29", {"spec": {"revoked": [{"keyId": "ab"}]}}, namespace="w29")
         await eventually(lambda: len(order) == 2)

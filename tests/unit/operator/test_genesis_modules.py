@@ -169,8 +169,8 @@ async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: Sna
 @pytest.mark.parametrize(
     ("spec", "version", "limit"),
     [
-        ({}, 5, 0),
-        ({"image": {"pullPolicy": "Always"}}, 5, 0),
+        ({}, 6, 0),
+        ({"image": {"pullPolicy": "Always"}}, 6, 0),
         ({"image": {"tag": "older"}}, 3, 0),
         ({"image": {"tag": "newer"}, "genesis": {"rules": 5}}, 5, 0),
         ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, 4, 2**33),

@@ -183,9 +183,9 @@ async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster
 async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(cluster: Cluster) -> None:
     await cluster.settle()
     cluster.write_source("one", "src-5f7h")
-    cluster.apply(source="src-5f7h", approval="Manual", metadata={"annotations": {"agentworld.dev/reapply": "now"}})
+    cluster.apply(source="src-5f7h", approval="Manual")
     await cluster.settle()
-    assert (cluster.builds, cluster.calls[-1]["manual"], cluster.calls[-1]["revision"][-3:]) == (1, True, "now")
+    assert (cluster.builds, cluster.calls[-1]["manual"]) == (1, True)
     cluster.apply(parameters={"TAX": 20})
     await cluster.settle()
     assert cluster.builds == 2

@@ -56,6 +56,13 @@ def open_ports(harness: Harness, policy: str, direction: str) -> list[int]:
     return [port for port in found if port not in (53, 5353)]
 
 
+def ports_to_other_worlds(harness: Harness, policy: str) -> list[int | str]:
+    """Return the ports on which a NetworkPolicy lets its pods reach the nodes of Worlds in all namespaces."""
+    rules = harness.kube.read("NetworkPolicy", policy)["spec"]["egress"]
+    to_all = [rule for rule in rules if any(peer.get("namespaceSelector") == {} for peer in rule.get("to", []))]
+    return [port["port"] for rule in to_all for port in rule["ports"]]
+
+
 def budget(harness: Harness) -> int:
     return harness.kube.read("PodDisruptionBudget", "aurora-validators")["spec"]["minAvailable"]
 
@@ -105,6 +112,7 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     await harness.settle()
     assert harness.outcome.requeue_seconds is not None
     assert (open_ports(harness, FETCHER, "egress"), open_ports(harness, FETCHER, "ingress")) == ([4300], [])
+    assert ports_to_other_worlds(harness, FETCHER) == [4001, "p2p"]
     ended = {"exitCode": 1, "message": "error: --peer: no peer answers"}
     state = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": ended}}
     harness.kube.merge("Pod", FETCHER, {"status": {"containerStatuses": [state]}})
@@ -268,6 +276,7 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     assert open_ports(harness, "aurora-gateway", "ingress") == [8080]
     for policy in ("aurora-validators", "aurora-gateway"):
         assert open_ports(harness, policy, "egress") == [4100, 4200]
+        assert ports_to_other_worlds(harness, policy) == [4001, "p2p"], "a NodePort is translated to the peer port"
     harness.apply("World", "aurora", revocation={"delivery": {"sinks": [{"event": {}}]}})
     await harness.settle()
     assert harness.kube.names("Lease") == ["aurora-sequencer"]

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from typing import Any
+from unittest.mock import AsyncMock
 
 import kopf
 import pytest
@@ -143,6 +144,8 @@ async def test_probes_and_metrics_reflect_the_controller_state(
     types, values = scraped(text)
     gauges = (
         "worlds",
+        "leader",
+        "world_condition",
         "degraded",
         "revocations_unconfirmed",
         "outdated",
@@ -164,7 +167,14 @@ async def test_probes_and_metrics_reflect_the_controller_state(
     assert types == {f"agentworld_operator_{name}": "gauge" for name in gauges} | {
         f"agentworld_operator_{name}": "counter" for name in counters
     }
-    labelled = ("api_requests_total", "degraded", "events_total", "outdated", "namespace_unavailable")
+    labelled = (
+        "api_requests_total",
+        "degraded",
+        "events_total",
+        "outdated",
+        "namespace_unavailable",
+        "world_condition",
+    )
     by_label = {f"agentworld_operator_{name}" for name in labelled}
     assert values == dict.fromkeys(types.keys() - by_label, 0) | {
         "agentworld_operator_worlds": 1,
@@ -180,7 +190,7 @@ async def test_probes_and_metrics_reflect_the_controller_state(
 
 
 def test_kopf_is_used_only_for_watching() -> None:
-    registry = watch_registry(create_controller(Harness()).on_event)
+    registry = watch_registry(create_controller(Harness()).on_event, AsyncMock())
     assert len(list(registry._watching.get_all_handlers())) == 5
     assert not list(registry._changing.get_all_handlers())
     assert not list(registry._spawning.get_all_handlers())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_operator.reconcile import bucket
+from agentworld_operator.reconcile.former_worlds import RECHECK_INTERVAL_MS
 from tests.unit.operator.buckets import BACKUP, IDENTITY, NEW, OLD, SECRETS, Buckets, apply, lost_world, put_secret
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_adoption import data, delete
@@ -20,6 +22,7 @@ pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 CREATE = {"ifMissing": "Create", "identityRef": IDENTITY}
 UNREACHABLE, DENIED = "HTTP error: error sending request", "status code: 403"
+UNCHECKED = ("True", "BucketUnchecked")
 
 
 class Listings:
@@ -233,30 +236,74 @@ async def test_new_world_starts_with_a_warning_if_the_operator_has_no_grant(text
     await harness.once()
     assert condition(harness, "Initialized")[0] == "True"
     assert harness.events("FormerWorld") == [text_snapshot]
+    assert condition(harness, "Degraded") == UNCHECKED
+
+
+def restart(harness: Harness, **settings: Any) -> None:
+    """Restart the operator with other settings."""
+    harness.restart()
+    harness.context = dataclasses.replace(
+        harness.context, settings=dataclasses.replace(harness.context.settings, **settings)
+    )
 
 
 async def start_without_reaching_the_bucket(listings: Listings) -> Harness:
-    """Return a new World whose nodes have just reported a complete backup in a bucket that the operator never read."""
+    """Return a new World that runs, although the operator's NetworkPolicy blocks its bucket."""
     harness, listings.error = empty_cluster(), UNREACHABLE
     apply_world(harness)
     await wait(harness, 30)
     assert (condition(harness, "Initialized"), condition(harness, "Stalled")[0]) == (("False", "Starting"), "False")
-    harness.restart()
+    restart(harness, object_store_ports=(443,))
     await wait(harness, 60)
     await harness.settle()
-    assert condition(harness, "Ready")[0] == "True"
+    assert (condition(harness, "Ready")[0], condition(harness, "Degraded")) == ("True", UNCHECKED)
     assert len(harness.events("FormerWorld")) == 1
-    harness.kube.read("World", "aurora")["status"].setdefault("storage", {})["bucketComplete"] = True
     return harness
 
 
-async def test_world_runs_if_only_its_nodes_can_reach_the_bucket(listings: Listings) -> None:
+@pytest.mark.slow
+async def test_unchecked_bucket_stays_visible_and_names_the_setting(
+    listings: Listings, text_snapshot: SnapshotAssertion
+) -> None:
     harness = await start_without_reaching_the_bucket(listings)
-    count = listings.count
-    await harness.once()
-    harness.kube.read("World", "aurora")["status"].setdefault("storage", {})["bucketComplete"] = True
+    harness.nodes.bucket_ms = harness.now_ms  # nodes of an older release complete the backup, but do not check
     await harness.settle()
-    assert (condition(harness, "Stalled")[0], listings.count) == ("False", count + 1)
+    count = listings.count
+    await wait(harness, 40)
+    assert listings.count == count, "a blocked attempt takes long, so it is not repeated in every reconcile"
+    restart(harness, object_store_ports=(443,))
+    await harness.once()
+    assert (condition(harness, "Degraded"), condition(harness, "Stalled")[0]) == (UNCHECKED, "False")
+    assert "networkPolicy.objectStorePorts" in harness.message("World", "aurora", "Degraded")
+    assert harness.message("World", "aurora", "Degraded") == text_snapshot
+    listings.error = ""
+    harness.now_ms += RECHECK_INTERVAL_MS
+    await harness.once()
+    assert condition(harness, "Degraded")[0] == "False"
+
+
+async def test_unchecked_bucket_stays_visible_while_the_world_is_paused(listings: Listings) -> None:
+    harness = await start_without_reaching_the_bucket(listings)
+    apply_world(harness, paused=True)
+    harness.restart()
+    await harness.once()
+    assert condition(harness, "Degraded") == UNCHECKED
+
+
+@pytest.mark.parametrize(("found", "reason"), [((), "AsExpected"), (("ab" * 32,), "FormerWorld")])
+async def test_nodes_make_the_check_that_the_operator_cannot_make(
+    listings: Listings, found: tuple[str, ...], reason: str
+) -> None:
+    harness = await start_without_reaching_the_bucket(listings)
+    harness.nodes.other_worlds = found
+    assert await harness.needs_reconcile()
+    await harness.settle()
+    assert condition(harness, "Degraded")[1] == reason
+    harness.nodes.other_worlds = None
+    harness.restart()
+    await harness.settle()
+    assert condition(harness, "Degraded")[1] == reason, "the result outlives the operator and the nodes"
+    assert all(genesis_hash in harness.message("World", "aurora", "Degraded") for genesis_hash in found)
 
 
 async def test_former_world_is_reported_when_the_bucket_returns(
@@ -264,7 +311,7 @@ async def test_former_world_is_reported_when_the_bucket_returns(
 ) -> None:
     former = await fill_with_former_world(buckets)
     harness = await start_without_reaching_the_bucket(listings)
-    listings.error = ""
+    listings.error, harness.nodes.bucket_ms = "", harness.now_ms
     await wait(harness, 40)
     assert condition(harness, "Stalled") == ("True", "FormerWorld")
     assert former in harness.message("World", "aurora", "Stalled")
@@ -272,6 +319,33 @@ async def test_former_world_is_reported_when_the_bucket_returns(
     apply_world(harness, restore={"genesisHash": harness.world["genesisHash"]})
     await harness.settle()
     assert condition(harness, "Stalled")[0] == "False"
+
+
+@pytest.mark.parametrize("spec", [{}, {"restore": CREATE}], ids=["new", "restore"])
+@pytest.mark.parametrize(
+    ("settings", "target_port", "advice"),
+    [
+        pytest.param({}, 9000, "", id="no_policy"),
+        pytest.param({"object_store_ports": (9000,)}, 9000, "", id="allowed"),
+        pytest.param({"object_store_ports": ()}, 6443, "", id="port_of_the_api_server"),
+        pytest.param({"object_store_ports": (9000,)}, 7480, "port 7480, so add it to the Helm value", id="translated"),
+        pytest.param({"object_store_ports": (9000,)}, "s3", "objectStorePorts has its target port", id="named"),
+        pytest.param({"object_store_ports": (9000,), "object_store_to": ({},)}, 9000, "objectStoreTo", id="address"),
+    ],
+)
+async def test_first_failure_names_the_helm_value_that_blocks_the_bucket(
+    listings: Listings, spec: dict[str, Any], *, settings: dict[str, Any], target_port: int | str, advice: str
+) -> None:
+    harness, listings.error = empty_cluster(), UNREACHABLE
+    ports = [{"port": 9000, "targetPort": target_port}]
+    metadata = {"name": "minio", "namespace": "default"}
+    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": ports}})
+    restart(harness, **settings)
+    apply_world(harness, **spec)
+    await harness.once()
+    message = harness.message("World", "aurora", "Initialized")
+    assert (condition(harness, "Initialized")[0], "networkPolicy." in message) == ("False", bool(advice))
+    assert advice in message
 
 
 async def test_bucket_that_does_not_respond_counts_as_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -306,7 +380,8 @@ async def test_declaration_adopts_the_retained_volumes(listings: Listings, *, is
     await harness.settle()
     assert (condition(harness, "Ready")[0], harness.world["genesisHash"]) == ("True", genesis_hash)
     assert before.items() <= data(harness).items()
-    assert (len(harness.events("FormerWorldAdopted")), listings.count) == (1, 0)
+    assert len(harness.events("FormerWorldAdopted")) == 1
+    assert listings.count == (0 if is_pinned else 1), "without a hash, the bucket may hold the world that was meant"
 
 
 @pytest.mark.slow

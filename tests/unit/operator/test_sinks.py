@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from typing import Any
 
@@ -62,8 +63,56 @@ def test_egress_to_a_service_targets_its_pods_and_target_port(host: str) -> None
     assert rules(service(80, 9093)) == [{"to": [MONITORING | PODS], "ports": tcp(9093)}]
     assert rules(service(80, "web")) == [{"to": [MONITORING | PODS], "ports": tcp("web")}]
     assert rules(service(80, 9093, clusterIP="None")) == [{"to": [MONITORING | PODS], "ports": tcp(80)}]
-    assert rules(service(80, 9093, selector=None)) == [{"ports": tcp(80)}], "its pods are not known"
-    assert rules(UNREADABLE) == [{"to": [MONITORING]}], "its ports are not known"
+    assert rules(service(80, 9093, selector=None)) == [{"ports": tcp(80) + tcp(9093)}], "its pods are not known"
+    assert rules(service(80, "web", selector=None)) == [{"ports": tcp(80) + tcp("web")}]
+    assert rules(service(80, 9093, selector=None, clusterIP="None")) == [{"ports": tcp(80)}]
+    assert rules(UNREADABLE)[0] == {"to": [MONITORING]}, "its ports are not known"
+    both = [{"port": 80, "targetPort": 53, "protocol": "UDP"}, {"port": 80, "targetPort": 9093, "protocol": "TCP"}]
+    assert rules(service(80, 1, ports=both)) == [{"to": [MONITORING | PODS], "ports": tcp(9093)}]
+
+
+@pytest.mark.parametrize(
+    ("alias", "rules"),
+    [
+        ("alerts.example.com", [{"ports": tcp(80)}]),
+        ("am.monitoring.svc.cluster.local", [{"ports": tcp(80)}, {"to": [MONITORING]}]),
+    ],
+)
+def test_egress_follows_a_service_that_is_an_alias(alias: str, rules: list[object]) -> None:
+    manifest, live = world_with_sink("http://am"), {"spec": {"type": "ExternalName", "externalName": alias}}
+    assert list(plan_sinks(manifest, dict.fromkeys(referenced_objects(manifest), live)).egress) == rules
+
+
+@pytest.mark.parametrize(("host", "is_open"), [("example.com", True), ("am.monitoring.svc", False)])
+def test_domain_that_looks_like_a_service_in_an_unwatched_namespace_is_reachable(host: str, *, is_open: bool) -> None:
+    manifest = world_with_sink(f"https://{host}")
+    rules = plan_sinks(manifest, dict.fromkeys(referenced_objects(manifest), UNREADABLE)).egress
+    assert ({"ports": tcp(443)} in rules) is is_open
+
+
+def test_bucket_and_issuer_behind_a_service_get_its_target_port() -> None:
+    manifest = world(
+        storage={"objectStore": {"bucket": "worlds", "endpoint": "http://store:9000", "secretRef": {"name": "s3"}}},
+        gateway={"access": {"players": {"issuer": "https://login", "audience": "aurora", "claims": {"sub": "*"}}}},
+        network={"peers": "Members"},
+    )
+    namespace = manifest.metadata.namespace
+    referenced = {
+        ("Service", namespace, "store"): service(9000, 7480, selector=None),
+        ("Service", namespace, "login"): service(443, 8443, selector=None),
+    }
+    sinks = plan_sinks(manifest, referenced)
+    assert sinks.egress == ({"ports": tcp(9000) + tcp(7480)},)
+    assert sinks.issuer_egress == ({"ports": tcp(443) + tcp(8443)},)
+
+
+async def test_validators_reach_the_api_server_only_at_its_configured_addresses() -> None:
+    harness, peer = await running(1), {"ipBlock": {"cidr": "192.0.2.1/32"}}
+    settings = dataclasses.replace(harness.context.settings, api_server_to=(peer,))
+    harness.context = dataclasses.replace(harness.context, settings=settings)
+    await harness.settle()
+    rules = harness.kube.read("NetworkPolicy", "aurora-validators")["spec"]["egress"]
+    assert [rule for rule in rules if tcp(443)[0] in rule["ports"]] == [{"to": [peer], "ports": tcp(443) + tcp(6443)}]
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import pytest
 from agentworld_control.operator_lease import LEASE
 from agentworld_operator import controller, poller
 from agentworld_operator.errors import KubernetesError
+from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.resources.objects import MANAGER, WORLD_UID
@@ -115,9 +116,10 @@ async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_live
     is_deaf: bool, reconciled: list[str]
 ) -> None:
     harness = Harness()
-    create_world(harness, "alpha", "pond")
     async with operating(harness, namespaces=("alpha", "default"), delivers=lambda: not is_deaf) as operator:
-        await asyncio.sleep(200)
+        await asyncio.sleep(1)
+        create_world(harness, "alpha", "pond")
+        await asyncio.sleep(400)
         assert (operator.caches.restart_watches.is_set(), "pond" in reconciled) == (is_deaf, True)
         assert (operator.deaf_kinds, operator.liveness_error()) == ({"World"} if is_deaf else set(), None)
 
@@ -130,6 +132,45 @@ async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
     async with operating(harness, delivers=lambda: False) as operator:
         await asyncio.sleep(30)
         assert (harness.kube.reads["Validator"] > 3, operator.deaf_kinds) == (True, set())
+
+
+@pytest.mark.parametrize("kind", ["WorldModule", "AgentKey"])
+@pytest.mark.parametrize("error", [KubernetesError("cannot decode", status=500), ValueError("not JSON")], ids=str)
+async def test_a_failed_list_of_an_optional_kind_blocks_no_other_kind(
+    kind: str, error: Exception, reconciled: list[str]
+) -> None:
+    harness = Harness()
+    create_world(harness, "default", "aurora")
+    fail_lists(harness, kind, error)
+    async with operating(harness) as operator:
+        await eventually(lambda: "aurora" in reconciled and operator.readiness_error() is None)
+        assert set(operator.scopes[None].kinds) == set(OWN_KINDS) - {kind}
+
+
+async def test_a_watch_starts_from_the_last_list_and_the_next_one_finds_missed_deletions() -> None:
+    harness = Harness()
+    create_world(harness, "default", "aurora")
+    operator, listed_version = create_controller(harness), str(harness.kube.version)
+    scope = operator.scopes[None]
+    await scope.relist()
+    await scope.stop_informers()
+    harness.kube.remove("World", "aurora")
+    assert (await scope.prepare_watch("World"), harness.kube.reads["World"]) == (listed_version, 1)
+    assert await scope.prepare_watch("World") == str(harness.kube.version)
+    await scope.stop_informers()
+    assert operator.caches.objects.get("World", "default", "aurora") is None
+
+
+@pytest.mark.parametrize("kind", ["World", "AgentKey"])
+@pytest.mark.parametrize(("status", "expected"), [(0, {"networkPolicy.apiServerPorts"}), (403, {"CRDs"}), (500, set())])
+async def test_the_advice_for_a_failed_list_fits_its_cause(
+    kind: str, status: int, expected: set[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    harness = Harness()
+    fail_lists(harness, kind, KubernetesError("failed", status=status))
+    await create_controller(harness).scopes[None].relist()
+    assert "failed to list" in caplog.text
+    assert {word for word in ("networkPolicy.apiServerPorts", "CRDs") if word in caplog.text} == expected
 
 
 def test_a_malformed_annotation_does_not_hide_an_object_from_the_watch() -> None:

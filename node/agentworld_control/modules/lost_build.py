@@ -1,0 +1,44 @@
+"""Get a lost build back from the ledger.
+
+Another release builds the same source to other code. A control plane that has lost its stored build, for example in a
+restore, must build again. Deploying the result would change the rules although no user has asked for that.
+"""
+
+from __future__ import annotations
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import read_record
+from agentworld_control.modules.build import BuiltModule
+from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision
+from agentworld_control.modules.ledger import read_module
+from agentworld_control.modules.provenance import have_same_source
+from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord
+
+
+async def find_lost_build(
+    client: GatewayClient, module: BuiltModule, *, revision: str, checkpoint: Checkpoint, known_version: str
+) -> BuiltModule | None:
+    """Return the earlier build of this revision of the source, or None if ``module`` is the one to deploy.
+
+    ``known_version`` is the version that the status of the resource attributes to this source, if any.
+    """
+    code_hash = checkpoint.revision.partition("/")[0]
+    is_new_revision = code_hash and not is_same_revision(checkpoint.revision, f"{code_hash}/{revision}")
+    if is_new_revision or code_hash == module.manifest["wasm_hash"]:
+        return None
+    active = await read_record(client, ActiveRecord, module.module_id)
+    if code_hash:
+        # After a change by hand, the build is the target of a rollback.
+        for record in (active, await read_record(client, PreviousRecord, module.module_id)):
+            if record is not None and record.version:
+                found = await read_module(client, module.module_id, record.version, is_script=module.is_script)
+                if found.manifest["wasm_hash"] == code_hash:
+                    return found
+    elif active is not None:
+        found = await read_module(client, module.module_id, active.version, is_script=module.is_script)
+        is_same_source = active.version == known_version or (
+            module.is_script and have_same_source(found.code, module.code)
+        )
+        if is_same_source and found.code != module.code:
+            return found
+    return None

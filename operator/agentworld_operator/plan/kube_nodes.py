@@ -1,0 +1,76 @@
+"""Interpret the Kubernetes nodes on which a World's pods run, and advise the user if a pod waits for a dead one.
+
+Only the kubelet can confirm that a pod has stopped. A pod on a dead node therefore stays Terminating for good, and with
+it everything that needs its name or its volume. The operator never forces the deletion itself. It cannot tell a dead
+machine from an unreachable one, on which the validator still signs votes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from agentworld_core.dataclass import dataclass
+from agentworld_operator.resources.objects import Object, is_deleting, name_of
+from agentworld_operator.resources.status import conditions_of, milliseconds_of
+
+HOSTNAME_LABEL = "kubernetes.io/hostname"
+ZONE_LABEL = "topology.kubernetes.io/zone"
+
+TERMINATION_MARGIN_MS = 30_000
+"""How long a working kubelet may need to remove a pod after its grace period has ended."""
+
+_OUT_OF_SERVICE = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+
+
+@dataclass(frozen=True, kw_only=True)
+class KubeNode:
+    """A Kubernetes node. ``zone`` is empty if it has no zone label."""
+
+    zone: str
+    is_ready: bool
+
+
+def parse_kube_node(node: Mapping[str, Any]) -> KubeNode:
+    """Return the zone and the readiness of a Node object."""
+    zone = (node["metadata"].get("labels") or {}).get(ZONE_LABEL, "")
+    return KubeNode(zone=str(zone), is_ready=conditions_of(node).get("Ready", {}).get("status") == "True")
+
+
+def kube_node_of(pod: Object) -> str:
+    """Return the name of the Kubernetes node of a pod, or an empty string if the pod is not scheduled."""
+    return str((pod.get("spec") or {}).get("nodeName") or "")
+
+
+def termination_deadline_ms(pod: Object) -> int | None:
+    """Return when a scheduled pod that is being deleted should be gone, or None for any other pod."""
+    if not (is_deleting(pod) and kube_node_of(pod)):
+        return None
+    return milliseconds_of(pod["metadata"]["deletionTimestamp"]) + TERMINATION_MARGIN_MS
+
+
+def advise_on_dead_node(pod: Object, node: KubeNode | None, *, now_ms: int, may_have_only_copy: bool = False) -> str:
+    """Return how to release a pod from its Kubernetes node, or an empty string if nothing shows that the node is down.
+
+    ``node`` is None if it could not be read. The only sign is then that the pod does not terminate.
+    ``may_have_only_copy`` means that no other validator is known to have the blocks on the pod's volume.
+    """
+    name, deadline_ms = kube_node_of(pod), termination_deadline_ms(pod)
+    if node is not None and not node.is_ready:
+        cause = f"Pod {name_of(pod)} waits for Kubernetes node {name}, which is not ready"
+    elif node is None and deadline_ms is not None and now_ms >= deadline_ms:
+        cause = f"Pod {name_of(pod)} does not terminate, so check whether Kubernetes node {name} is down"
+    else:
+        return ""
+    advice = (
+        f"{cause}. Bring that node back, or make sure that it is powered off, because a pod that still runs there could"
+        f" vote twice or corrupt its volume. Only then run `kubectl taint node {name} {_OUT_OF_SERVICE}`"
+    )
+    if may_have_only_copy:
+        # Some provisioners delete the local volumes of a deleted Node.
+        return (
+            f"{advice}. A volume that is bound to the node cannot move, and this one may have the only copy of some"
+            f" blocks. Keep the disk and the claim, and do not run `kubectl delete node {name}`"
+        )
+    # The pods of other validators and Worlds may have volumes on that node too.
+    return f"{advice}, or `kubectl delete node {name}` if it is gone for good and none of its volumes is needed"

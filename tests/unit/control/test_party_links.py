@@ -1,0 +1,52 @@
+"""Parties that cannot reach each other say so, although the world still has a quorum."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+from agentworld_client.status import IN_SYNC, SYNCING, MemberSeen, NodeStatus
+from agentworld_control.party_links import CONNECT_GRACE_MS, check_party_links
+from tests.unit.control.parties import SharedPoller, SharedWorld
+from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
+
+RELAYED = MemberSeen(node_id="bo-0", connected=False, in_step=True)
+ADA = NodeStatus(node_id="ada-0", voting=True, sync_state=IN_SYNC, uptime_ms=CONNECT_GRACE_MS, members=(RELAYED,))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        pytest.param({"members": (dataclasses.replace(RELAYED, connected=True),)}, id="connected"),
+        pytest.param({"members": (dataclasses.replace(RELAYED, in_step=False),)}, id="other_is_down"),
+        pytest.param({"members": (dataclasses.replace(RELAYED, node_id="ada-1"),)}, id="own_validator"),
+        pytest.param({"uptime_ms": CONNECT_GRACE_MS - 1}, id="just_started"),
+        pytest.param({"sync_state": SYNCING}, id="syncing"),
+        pytest.param({"voting": False}, id="gateway"),
+    ],
+)
+def test_only_a_missing_link_between_running_validators_of_two_parties_is_reported(changes: dict[str, Any]) -> None:
+    assert len(list(check_party_links([ADA], ["bo-0"]))) == 1
+    assert list(check_party_links([dataclasses.replace(ADA, **changes)], ["bo-0"])) == []
+
+
+async def test_status_names_the_validators_until_they_connect(
+    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, report = world["ada"], SharedPoller._report
+
+    def report_without_link(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:
+        status: NodeStatus = report(poller, config, genesis)
+        members = tuple(RELAYED if member.node_id == "bo-0" else member for member in status.members)
+        return dataclasses.replace(status, members=members, uptime_ms=CONNECT_GRACE_MS)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SharedPoller, "_report", report_without_link)
+        await world.rounds(2)
+    reason, message = ada.condition("FaultTolerant")
+    assert (ada.base.phase, ada.base.voting, reason) == ("Running", 4, "PartyUnreachable")
+    assert "ada-0 and bo-0" in message
+    await world.rounds(2)
+    assert ada.condition("FaultTolerant")[0] != "PartyUnreachable"
