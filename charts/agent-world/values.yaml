@@ -34,8 +34,9 @@ image:
   # -- Pull policy of the operator image.
   pullPolicy: IfNotPresent
 
-# -- Secrets with the credentials of a private registry, for pulling the operator image. For the node image, set
-# `spec.image.pullSecrets` in each World.
+# -- Secrets with the credentials of a private registry, for pulling the operator and node images. They must exist in
+# the operator's namespace and in each namespace with Worlds, because the operator does not copy them. A World can
+# override them in `spec.image.pullSecrets`.
 imagePullSecrets: []
 
 # -- The default container image of validators, gateways and observers. A World can override it in `spec.image`.
@@ -58,10 +59,12 @@ global:
 
 # -- The Deployment of the operator.
 operator:
-  # -- Number of operator pods. One is active and the others are on standby. Worlds keep running without an operator,
-  # and Kubernetes replaces a lost pod in about a minute. Set 2 for high availability if edits and key revocations
-  # cannot wait that long. See docs/operations/operator.md.
-  replicas: 1
+  # -- Number of operator pods. One is active, and the others are on standby, on other Kubernetes nodes if possible. See
+  # docs/operations/operator.md.
+  replicas: 2
+  # -- Create a PodDisruptionBudget that lets drains evict only one of several operator pods at a time. It blocks the
+  # drain of the last Kubernetes node on which the operator can run, so leave it off on a cluster with one node.
+  podDisruptionBudget: false
   # -- Log level of the operator. Use `spec.logging.level` of a World for its nodes.
   logLevel: info
   # -- Additional environment variables for the operator, as Kubernetes EnvVars. They override the chart's variables of
@@ -80,7 +83,8 @@ operator:
   tolerations: []
   # -- Affinity and anti-affinity rules of the operator's pods.
   affinity: {}
-  # -- Name of the PriorityClass of the operator's pods.
+  # -- Name of the PriorityClass of the operator's pods. Set it in production, so that a full cluster makes room for
+  # the operator, which alone recreates the pods of validators.
   priorityClassName: ""
   # -- Time that the operator gets to shut down gracefully, in seconds.
   terminationGracePeriodSeconds: 30
@@ -143,21 +147,26 @@ rbac:
 # -- The NetworkPolicy of the operator, and settings for the policies that the operator creates for each World. They
 # take effect only if the cluster's network plugin enforces NetworkPolicies.
 networkPolicy:
-  # -- Create a NetworkPolicy for the operator. It allows ingress to port 8080, and egress to DNS, the API server, object
-  # stores and the nodes of worlds.
+  # -- Create a NetworkPolicy for the operator and the pod of `helm test`. It allows ingress to port 8080, and egress to
+  # DNS, the API server, object stores and the nodes of worlds.
   enabled: true
   # -- Sources that may connect to the operator's port 8080 (probes and metrics), as NetworkPolicyPeers. If the list is
   # empty, all sources may connect.
   ingressFrom: []
   # -- Ports of the Kubernetes API server, which the operator and the validators may connect to. List the target ports,
-  # because policies apply after a Service has translated the address.
+  # which `kubectl get endpointslice kubernetes -n default` shows, because policies apply after a Service has translated
+  # the address.
   apiServerPorts: [443, 6443]
-  # -- Addresses of the Kubernetes API server, as NetworkPolicyPeers. If the list is empty, the operator may connect to
-  # any address on `networkPolicy.apiServerPorts`.
+  # -- Addresses of the Kubernetes API server, as NetworkPolicyPeers. If the list is empty, the operator and the
+  # validators may connect to any address on `networkPolicy.apiServerPorts`.
   apiServerTo: []
-  # -- Ports of the object stores from which the operator restores Worlds (`spec.restore`), and of any proxy that you
-  # set for them in `operator.extraEnv`. For a Service, list the target port. See docs/operations/backup-and-restore.md.
+  # -- Ports of the object stores that the operator reads, to restore Worlds and to check for former worlds, and of any
+  # proxy that you set for them in `operator.extraEnv`. For a Service, list the target port. See
+  # docs/operations/backup-and-restore.md.
   objectStorePorts: [80, 443, 9000]
+  # -- Addresses of these object stores and proxies, and of the token service for workload identity, as
+  # NetworkPolicyPeers. If the list is empty, the operator may connect to any address on `networkPolicy.objectStorePorts`.
+  objectStoreTo: []
   # -- Sources other than the operator that may scrape the metrics of all nodes, as NetworkPolicyPeers. Add Prometheus
   # here if you enable `metrics.podMonitor`.
   nodeMetricsFrom: []

@@ -7,9 +7,10 @@ resources:
   - world.yaml
   - rules.yaml
   - folk.yaml
+  - folk-policy.yaml
   - generated-secret.yaml
 configurations:
   - name-references.yaml
 images:
   # Set newName to the node image in your registry.
-  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.3.0}
+  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.4.0}

@@ -1,4 +1,5 @@
 # Cases for `promtool test rules`: time series of nodes and operators, and the alerts that they must raise.
+# These series are composed. test_outages.py has the recorded ones.
 rule_files: [../../charts/agent-world/files/alerts.yaml]
 evaluation_interval: 1m
 
@@ -70,7 +71,7 @@ tests:
           - {labels: '{alertname="BeatPostponed", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="RulesFailing", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered", agentworld_dev_world="w", pod="w-2"}', value: 1}
-          - {labels: '{alertname="OperatorFailing", pod="op"}', value: 1}
+          - {labels: '{alertname="OperatorFailing"}', value: 1}
           - {labels: '{alertname="OperatorNamespaceUnavailable"}', value: 1}
           - {labels: '{alertname="NodeStorageNearlyFull", agentworld_dev_world="w", pod="w-0"}', value: 1}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 90m, exp_samples: []}
@@ -84,31 +85,6 @@ tests:
               description: >-
                 Run `kubectl describe aw w -n a`. The Moving condition explains why the validators are waiting, and how
                 to fix it. No committed action is lost.
-
-  - name: equivocation evidence raises an alert for a day, even if the pods are replaced
-    interval: 10m
-    input_series:
-      - {series: 'agentworld_evidence{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 0x10 1x50}
-      - {series: 'agentworld_evidence{namespace="a",agentworld_dev_world="w",pod="w-0",instance="2"}', values: _x61 1x150}
-    promql_expr_test:
-      - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 90m, exp_samples: []}
-      - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 2h, exp_samples: [{value: 1}]}
-      - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 12h, exp_samples: [{value: 1}]}
-      - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 27h, exp_samples: []}
-
-  - name: the backup alert uses the newest backup and ignores worlds without a bucket
-    interval: 1m
-    input_series:
-      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="late",pod="x-0"}', values: 0+60x300}
-      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="late",pod="x-1"}', values: 9000+60x300}
-      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="good",pod="y-0"}', values: 9000+60x300}
-      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="good",pod="y-1"}', values: 60x300}
-      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="none",pod="z-0"}', values: 0x300}
-    promql_expr_test:
-      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2h, exp_samples: []}
-      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing"})
-        eval_time: 4h
-        exp_samples: [{labels: '{alertname="BackupOld", agentworld_dev_world="late"}', value: 1}]
 
   - name: one node that has suspended pruning raises the alert for its world
     interval: 1m
@@ -163,3 +139,137 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
       - {expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{alertname="OperatorGone", namespace="o"}', value: 1}]}
+
+  - name: a stall does not resolve when its last witness fails, and an empty gateway takes its place
+    interval: 1m
+    input_series:
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1 0x19 1x10}
+      - {series: 'agentworld_stalled{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-a"}', values: 0 1x3 stale}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-a"}', values: 0 -1x3 stale}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-a"}', values: 1x4 0x1 stale}
+      - {series: 'agentworld_stalled{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-b"}', values: _x7 0x24}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-b"}', values: _x7 -1x13 0x10}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-b"}', values: _x7 1x24}
+    promql_expr_test:
+      - expr: sum by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="WorldStalled"}', value: 19}
+          - {labels: '{alertname="WorldUnavailable"}', value: 18}
+          - {labels: '{alertname="NodeUnreachable"}', value: 10}
+
+  - name: the operator's alerts last through a gap, a new pod and a new reason
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_operator_worlds{namespace="o",pod="op-1"}', values: 2x20 stale}
+      - {series: 'agentworld_operator_leader{namespace="o",pod="op-1"}', values: 1x20 stale}
+      - {series: 'agentworld_operator_degraded{namespace="o",pod="op-1",world="a/w",reason="NodeCrashing"}', values: 1x9 stale}
+      - {series: 'agentworld_operator_degraded{namespace="o",pod="op-1",world="a/w",reason="NodesNotReady"}', values: _x10 1x10 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-1",world="a/w",condition="Degraded",status="True",reason="NodesNotReady"}', values: _x10 1x10 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-1",world="a/n",condition="FaultTolerant",status="True",reason="SharedNode"}', values: 1x20 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-1",world="a/z",condition="FaultTolerant",status="True",reason="SharedZone"}', values: 1x20 stale}
+      - {series: 'agentworld_operator_deaf_watches{namespace="o",pod="op-1"}', values: 1x20 stale}
+      - {series: 'agentworld_operator_namespace_unavailable{namespace="o",pod="op-1",watched_namespace="b"}', values: 1x20 stale}
+      - {series: 'agentworld_operator_worlds{namespace="o",pod="op-2"}', values: 0x23 2x20}
+      - {series: 'agentworld_operator_leader{namespace="o",pod="op-2"}', values: 0x22 1x20}
+      - {series: 'agentworld_operator_degraded{namespace="o",pod="op-2",world="a/w",reason="NodesNotReady"}', values: _x24 1x6 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-2",world="a/w",condition="Degraded",status="True",reason="NodesNotReady"}', values: _x23 1x7 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-2",world="a/n",condition="FaultTolerant",status="Unknown",reason="SharedNode"}', values: _x23 1 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-2",world="a/n",condition="FaultTolerant",status="True",reason="SharedNode"}', values: _x24 1x6 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-2",world="a/z",condition="FaultTolerant",status="True",reason="SharedZone"}', values: _x23 1x7 stale}
+      - {series: 'agentworld_operator_deaf_watches{namespace="o",pod="op-2"}', values: 0x23 1x6 0x10}
+      - {series: 'agentworld_operator_namespace_unavailable{namespace="o",pod="op-2",watched_namespace="b"}', values: _x24 1x6 stale}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[15m30s])
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="WorldDegraded",alertstate="firing",severity="warning",namespace="o",world="a/w",reason="NodesNotReady"}', value: 16}
+          - {labels: '{alertname="WorldSharesNode",alertstate="firing",severity="warning",namespace="a",agentworld_dev_world="n"}', value: 16}
+          - {labels: '{alertname="WorldSharesZone",alertstate="firing",severity="info",namespace="a",agentworld_dev_world="z"}', value: 16}
+          - {labels: '{alertname="OperatorFailing",alertstate="firing",severity="warning",namespace="o"}', value: 16}
+          - {labels: '{alertname="OperatorNamespaceUnavailable",alertstate="firing",severity="warning",namespace="o",watched_namespace="b"}', value: 16}
+      - {expr: 'ALERTS{alertname="WorldDegraded"}', eval_time: 14m, exp_samples: []}
+      - {expr: ALERTS, eval_time: 40m, exp_samples: []}
+
+  - name: a standby is no operator, and recovered nodes overrule the last report of a lost leader
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_operator_worlds{namespace="o",pod="op-1"}', values: 1x5 stale}
+      - {series: 'agentworld_operator_leader{namespace="o",pod="op-1"}', values: 1x5 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-1",world="a/w",condition="Ready",status="False",reason="QuorumLost"}', values: 1x5 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",pod="op-1",world="a/podless",condition="Ready",status="False",reason="Starting"}', values: 1x5 stale}
+      - {series: 'agentworld_operator_worlds{namespace="o",pod="op-2"}', values: 0x30}
+      - {series: 'agentworld_operator_leader{namespace="o",pod="op-2"}', values: 0x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-a"}', values: 1x30}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="w",pod="w-gateway-a-a"}', values: -1x7 0x22}
+    promql_expr_test:
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="OperatorGone"}', value: 1}
+          - {labels: '{alertname="WorldUnavailable",agentworld_dev_world="podless"}', value: 1}
+
+  - name: Worlds that run or need not run are not unavailable, but an invalid World without power is
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_operator_worlds{namespace="o"}', values: 5x30}
+      - {series: 'agentworld_operator_leader{namespace="o"}', values: 1x30}
+      # A NetworkPolicy blocks Prometheus.
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/blocked",condition="Ready",status="True",reason="AsExpected"}', values: 1x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="blocked",pod="blocked-0"}', values: 0x30}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/party",condition="Ready",status="False",reason="Starting"}', values: 1x30}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/party",condition="Initialized",status="False",reason="WaitingForGenesis"}', values: 1x30}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/invalid",condition="Ready",status="False",reason="InvalidSpec"}', values: 1x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="invalid",pod="invalid-0"}', values: 1x30}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/dark",condition="Ready",status="False",reason="InvalidSpec"}', values: 1x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="dark",pod="dark-0"}', values: 1x10 stale}
+      # The operator loses its access to the namespace of a failed World, which must not look deleted.
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="b/lost",condition="Ready",status="False",reason="QuorumLost"}', values: 1x10 stale}
+      - {series: 'agentworld_operator_namespace_unavailable{namespace="o",watched_namespace="b"}', values: _x11 1x19}
+      - {series: 'up{namespace="b",agentworld_dev_world="lost",pod="lost-0"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing",agentworld_dev_world!=""})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="NodeUnreachable",agentworld_dev_world="blocked"}', value: 1}
+          - {labels: '{alertname="WorldUnavailable",agentworld_dev_world="dark"}', value: 1}
+          - {labels: '{alertname="WorldUnavailable",agentworld_dev_world="lost"}', value: 1}
+          - {labels: '{alertname="NodeUnreachable",agentworld_dev_world="lost"}', value: 1}
+
+  - name: a critical alert does not resolve because the node that raised it has failed
+    interval: 1m
+    input_series:
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 1x10 0x9 stale}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-0",instance="2"}', values: _x21 1x10}
+      - {series: 'agentworld_storage_full{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 1x10 stale}
+      - {series: 'agentworld_storage_locked{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 1x10 stale}
+      - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 1x10 stale}
+      - {series: 'agentworld_tls_certificate_valid{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 0x10 stale}
+      - {series: 'agentworld_own_votes_heard_total{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 1x10 stale}
+      # The only node that knows of a revocation fails.
+      - {series: 'up{namespace="a",agentworld_dev_world="r",pod="r-0"}', values: 1x10 0x20}
+      - {series: 'agentworld_revoked_keys{namespace="a",agentworld_dev_world="r",pod="r-0"}', values: 3x10 stale}
+      - {series: 'up{namespace="a",agentworld_dev_world="r",pod="r-1"}', values: 1x30}
+      - {series: 'agentworld_revoked_keys{namespace="a",agentworld_dev_world="r",pod="r-1"}', values: 2x20 3x10}
+    promql_expr_test:
+      - expr: max by (alertname) (count_over_time(ALERTS{alertstate="firing",severity="critical"}[14m30s]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="NodeStorageFull"}', value: 15}
+          - {labels: '{alertname="NodeStorageLocked"}', value: 15}
+          - {labels: '{alertname="BeatPostponed"}', value: 15}
+          - {labels: '{alertname="CertificateInvalid"}', value: 15}
+          - {labels: '{alertname="ConflictingVotes"}', value: 15}
+          - {labels: '{alertname="RevocationUnconfirmed"}', value: 15}
+          - {labels: '{alertname="WorldUnavailable"}', value: 8}
+      - {expr: 'ALERTS{severity="critical"}', eval_time: 25m, exp_samples: []}
+
+  - name: a node that is cut off is behind, although it knows of no newer block
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 30+60x20}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 0+60x20}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 5x20}
+      - {series: 'agentworld_network_height{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 5x20}
+    promql_expr_test:
+      - {expr: 'count by (alertname, pod) (ALERTS)', eval_time: 20m, exp_samples: [{labels: '{alertname="NodeBehind",pod="w-2"}', value: 1}]}

@@ -408,6 +408,9 @@ def module(name: str = "town", entry: str = "town.py", **spec: Any) -> dict[str,
 
 MODULES = [
     Case("module with parameters", module(parameters={"TAX": 20, "OPEN": True, "GOODS": ["a"], "PRICES": {"a": 1}})),
+    Case("parameters with nulls", module(parameters={"A": None, "B": {"a": None, "b": [{"c": None}]}})),
+    Case("deepest parameter", module(parameters=nested("A" + ".a" * 16, 1))),
+    Case("parameter is too deep", module(parameters=nested("A" + ".a" * 17, 1)), "spec.parameters.A"),
     Case("module is edited", module(entry="town.wasm", approval="Manual"), before=module()),
     Case("module id is spelled out", module(moduleId="town"), before=module()),
     Case("module id changes", module(moduleId="lake"), Rule("spec.moduleId"), before=module()),

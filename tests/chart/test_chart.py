@@ -88,11 +88,39 @@ def test_operator_receives_the_network_policy_settings_for_nodes(render: Render)
     told = environment(only(render("full"), "Deployment"))
     options = settings_from({name: value for name, value in told.items() if isinstance(value, str)})
     assert options.api_server_ports == (6443,)
+    assert options.api_server_to == ({"ipBlock": {"cidr": "192.0.2.1/32"}},)
     peer = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
     assert options.node_readers == (peer,)
     assert (
         settings_from({"API_SERVER_PORTS": environment(only(render(), "Deployment"))["API_SERVER_PORTS"]}) == Settings()
     )
+
+
+def settings_of(objects: list[dict[str, Any]]) -> Settings:
+    told = environment(only(objects, "Deployment"))
+    return settings_from({name: value for name, value in told.items() if isinstance(value, str)})
+
+
+def test_operator_receives_the_pull_secrets_for_the_pods_of_worlds(render: Render) -> None:
+    assert settings_of(render()).image.pull_secrets == ()
+    assert settings_of(render("full")).image.pull_secrets == ("pull", "mirror")
+
+
+@pytest.mark.slow
+def test_operator_knows_which_buckets_its_own_policy_allows(render: Render) -> None:
+    assert settings_of(render()).object_store_ports == (80, 443, 9000)
+    full = settings_of(render("full"))
+    assert (full.object_store_ports, full.object_store_to) == ((7480,), ({"ipBlock": {"cidr": "192.0.2.2/32"}},))
+    assert settings_of(render("", "networkPolicy.objectStorePorts=null")).object_store_ports == ()
+    assert settings_of(render("", "networkPolicy.enabled=false")).object_store_ports is None
+
+
+@pytest.mark.slow
+def test_reused_values_of_an_older_chart_render_and_keep_the_disruption_budget(render: Render) -> None:
+    # With --reuse-values, Helm ignores the new chart's defaults, so the values that it has added are unset.
+    objects = render("", "operator.podDisruptionBudget=null", "networkPolicy.objectStoreTo=null")
+    assert only(objects, "PodDisruptionBudget")["spec"]["maxUnavailable"] == 1
+    assert settings_of(objects) == settings_of(render())
 
 
 def test_image_references_use_the_configured_registry_tag_and_digest(render: Render) -> None:
@@ -104,17 +132,22 @@ def test_image_references_use_the_configured_registry_tag_and_digest(render: Ren
 
 def test_new_operator_pod_is_ready_before_the_old_one_stops(render: Render) -> None:
     spec = only(render(), "Deployment")["spec"]
-    assert (spec["replicas"], spec["strategy"]["type"]) == (1, "RollingUpdate")
+    assert (spec["replicas"], spec["strategy"]["type"]) == (2, "RollingUpdate")
     assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
 
 
-def test_replicated_operator_is_spread_and_has_a_disruption_budget_unlike_a_single_one(
-    render: Render,
-) -> None:
+def test_default_replicas_can_share_one_node_and_do_not_block_its_drain(render: Render) -> None:
+    pod = only(render(), "Deployment")["spec"]["template"]["spec"]
+    assert [item["whenUnsatisfiable"] for item in pod["topologySpreadConstraints"]] == ["ScheduleAnyway"]
+    assert "affinity" not in pod
     assert of_kind(render(), "PodDisruptionBudget") == []
+
+
+def test_replicated_operator_is_spread_and_can_have_a_disruption_budget_unlike_a_single_one(render: Render) -> None:
+    assert of_kind(render("full", "operator.replicas=1"), "PodDisruptionBudget") == []
     objects = render("full")
     deployment, budget = only(objects, "Deployment")["spec"], only(objects, "PodDisruptionBudget")["spec"]
-    assert (deployment["replicas"], budget["maxUnavailable"]) == (2, 1)
+    assert (deployment["replicas"], budget["maxUnavailable"]) == (3, 1)
     pod = deployment["template"]
     for selects in (budget["selector"], *(item["labelSelector"] for item in pod["spec"]["topologySpreadConstraints"])):
         assert selects["matchLabels"].items() <= pod["metadata"]["labels"].items()

@@ -105,8 +105,6 @@ def test_no_secret_is_passed_as_an_environment_variable(render: Render) -> None:
 def test_operator_network_policy_restricts_ingress_and_egress(render: Render) -> None:
     policy = only(render(), "NetworkPolicy")["spec"]
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
-    labels = only(render(), "Deployment")["spec"]["template"]["metadata"]["labels"]
-    assert policy["podSelector"]["matchLabels"].items() <= labels.items()
     assert [rule["ports"][0]["port"] for rule in policy["ingress"]] == ["probes"]
     names, server, buckets, worlds = policy["egress"]
     assert {(port["port"], port["protocol"]) for port in names["ports"]} == {
@@ -120,6 +118,27 @@ def test_operator_network_policy_restricts_ingress_and_egress(render: Render) ->
     assert "ports" not in worlds, "the operator needs both the HTTP port and the internal port"
 
 
+@pytest.mark.parametrize("values", VALUES)
+def test_helm_test_takes_the_network_path_of_the_operator(render: Render, values: str) -> None:
+    objects = render(values)
+    selector = only(objects, "NetworkPolicy")["spec"]["podSelector"]
+    (term,) = selector["matchExpressions"]
+    operator, check = only(objects, "Deployment")["spec"]["template"], only(objects, "Pod")
+    labels = [pod["metadata"]["labels"] for pod in (operator, check)]
+    assert all(selector["matchLabels"].items() <= item.items() for item in labels)
+    assert (term["operator"], term["values"]) == ("In", [item[term["key"]] for item in labels])
+    for field in ("nodeSelector", "affinity"):
+        assert check["spec"].get(field) == operator["spec"].get(field)
+
+
+def test_only_dns_is_open_to_every_address_when_both_destinations_are_set(render: Render) -> None:
+    names, server, buckets, worlds = only(render("full"), "NetworkPolicy")["spec"]["egress"]
+    assert "to" not in names
+    assert server["to"] == [{"ipBlock": {"cidr": "192.0.2.1/32"}}]
+    assert buckets == {"ports": [{"port": 7480, "protocol": "TCP"}], "to": [{"ipBlock": {"cidr": "192.0.2.2/32"}}]}
+    assert worlds["to"]
+
+
 def every_rule(render: Render, values: str) -> list[tuple[str, dict[str, Any]]]:
     return [(role["metadata"]["name"], rule) for role in of_kind(render(values), *ROLES) for rule in role["rules"]]
 
@@ -129,7 +148,7 @@ def test_roles_have_no_wildcards_or_escalation_paths(render: Render, values: str
     for name, rule in every_rule(render, values):
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
         assert not {"escalate", "bind", "impersonate"} & set(rule["verbs"]), name
-        assert not {"pods/exec", "pods/attach", "pods/portforward", "nodes"} & set(rule["resources"]), name
+        assert not {"pods/exec", "pods/attach", "pods/portforward", "nodes/proxy"} & set(rule["resources"]), name
         assert "nonResourceURLs" not in rule, name
 
 
@@ -151,6 +170,7 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("agentworld.dev", "worldmodules/status", "get patch"),
         ("agentworld.dev", "agentkeys", "get list watch"),
         ("agentworld.dev", "agentkeys/status", "get patch"),
+        ("", "nodes", "get"),
         ("", "pods/log", "get"),
         ("", "pods", "get list watch create patch delete"),
         ("", "persistentvolumeclaims", "get list watch create patch delete"),
@@ -181,8 +201,9 @@ def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render)
         "agents",
         "staging",
     ]
+    cluster_rules = only(render(), "ClusterRole", NAME)["rules"]
     for role in watched:
-        assert role["rules"] == only(render(), "ClusterRole", NAME)["rules"]
+        assert role["rules"] == [rule for rule in cluster_rules if rule["resources"] != ["nodes"]]
     assert election["metadata"]["namespace"] == NAMESPACE
     assert [(rule["resources"], rule.get("resourceNames"), rule["verbs"]) for rule in election["rules"]] == [
         (["leases"], None, ["create"]),

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 import yaml
 
+from agentworld_operator.plan.files import HTTP_PORT
+from agentworld_operator.resources.objects import selector
 from tests.chart.crd import FILES, ROOT, schema
 
 REFERENCES = {
@@ -48,3 +50,27 @@ def test_kustomize_renames_every_reference_to_another_resource(kind: str) -> Non
     targets = yaml.safe_load((ROOT / "examples/gitops/name-references.yaml").read_text("utf-8"))["nameReference"]
     listed = {(item["kind"], spec["path"]) for item in targets for spec in item["fieldSpecs"] if spec["kind"] == kind}
     assert listed == expected
+
+
+@pytest.mark.parametrize(
+    ("example", "workload", "policy"),
+    [("gitops", "folk.yaml", "folk-policy.yaml"), ("kubernetes/mcp", "mcp.yaml", "policy.yaml")],
+)
+def test_example_lets_its_pods_reach_gateways_but_not_validators(example: str, workload: str, policy: str) -> None:
+    def read(name: str) -> Any:
+        return next(yaml.safe_load_all((ROOT / "examples" / example / name).read_text("utf-8")))
+
+    assert policy in read("kustomization.yaml")["resources"]
+    spec = read(policy)["spec"]
+    assert spec["podSelector"] == read(workload)["spec"]["selector"]
+    dns, gateways = spec["egress"]
+    assert {"port": 53, "protocol": "UDP"} in dns["ports"]
+    assert gateways["ports"] == [{"port": HTTP_PORT, "protocol": "TCP"}]
+    (peer,) = gateways["to"]
+
+    def admits(labels: dict[str, str]) -> bool:
+        terms = peer["podSelector"]["matchExpressions"]
+        return all(labels.get(term["key"]) in term.get("values", labels.values()) for term in terms)
+
+    assert admits(selector("renamed", "gateway"))
+    assert not admits(selector("renamed", "validator"))

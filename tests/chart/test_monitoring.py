@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
-import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,18 +19,20 @@ from agentworld_operator import monitoring
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, NAME, Helm, Render, of_kind, only, read
+from tests.programs import promtool
 from tests.unit.core.manifests.samples import world
 
 ALERTS = CHART / "files" / "alerts.yaml"
 DASHBOARD = CHART / "files" / "dashboard.json"
 ON_REQUEST = ("ServiceMonitor", "PodMonitor", "PrometheusRule", "ConfigMap")
-KNOWN = {*metrics.METRICS, *monitoring.METRICS, re.sub(r"\W", "_", WORLD_LABEL)}
+BUCKETS = [f"{name}_bucket" for name, (kind, _) in metrics.METRICS.items() if kind == "histogram"]
+KNOWN = {*metrics.METRICS, *BUCKETS, *monitoring.METRICS, re.sub(r"\W", "_", WORLD_LABEL)}
 
 
 def expressions() -> Iterator[tuple[str, str]]:
     """Yield each PromQL expression of the alerts and the dashboard, with the name of its alert, panel or variable."""
     for rule in read(ALERTS)["groups"][0]["rules"]:
-        yield rule["alert"], rule["expr"]
+        yield rule.get("alert") or rule["record"], rule["expr"]
     dashboard = json.loads(DASHBOARD.read_text(encoding="utf-8"))
     for panel in dashboard["panels"]:
         for target in panel.get("targets", []):
@@ -122,33 +122,29 @@ def test_every_queried_metric_exists() -> None:
     assert len(asked) > 30
 
 
+def test_every_recorded_series_is_defined_before_its_use() -> None:
+    defined = set()
+    for rule in read(ALERTS)["groups"][0]["rules"]:
+        defined.add(rule.get("record"))
+        assert set(re.findall(r"\bagentworld:\w+", rule["expr"])) <= defined
+
+
 def test_every_alert_has_a_description_and_is_documented() -> None:
     manual = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
-    for rule in read(ALERTS)["groups"][0]["rules"]:
+    for rule in (rule for rule in read(ALERTS)["groups"][0]["rules"] if "alert" in rule):
         assert set(rule["annotations"]) == {"summary", "description"}
-        assert rule["labels"]["severity"] in ("warning", "critical")
+        assert rule["labels"]["severity"] in ("info", "warning", "critical")
         assert f"| `{rule['alert']}` | {rule['labels']['severity']} | {rule.get('for', '0m')} |" in manual
 
 
-@pytest.fixture
-def promtool() -> Callable[..., None]:
-    """Return a function that runs promtool and asserts that it succeeds."""
-    found = shutil.which("promtool")
-    if found is None:
-        pytest.skip("promtool is not on the PATH; on Debian or Ubuntu, run `sudo apt-get install prometheus`")
-
-    def judge(*words: str) -> None:
-        result = subprocess.run([found, *words], capture_output=True, text=True, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
-
-    return judge
+@pytest.mark.slow
+@pytest.mark.parametrize("cases", ["alerts_test.yaml", "alerts_hours_test.yaml"])
+def test_alerts_fire_and_resolve_under_promtool(cases: str) -> None:
+    promtool("test", "rules", str(ROOT / "tests" / "chart" / cases))
 
 
-def test_alerts_fire_and_resolve_under_promtool(promtool: Callable[..., None]) -> None:
-    promtool("test", "rules", str(ROOT / "tests" / "chart" / "alerts_test.yaml"))
-
-
-def test_dashboard_queries_are_valid_promql(promtool: Callable[..., None], tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_dashboard_queries_are_valid_promql(tmp_path: Path) -> None:
     asked = {place: text for place, text in expressions() if not text.startswith("label_values")}
     # Grafana fills in its variables.
     rules = [{"alert": place, "expr": text.replace("$__rate_interval", "5m")} for place, text in asked.items()]

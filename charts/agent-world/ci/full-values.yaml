@@ -10,13 +10,15 @@ image:
   tag: 1.2.3
 imagePullSecrets:
   - name: pull
+  - name: mirror
 node:
   image:
     registry: mirror.example
     digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
     pullPolicy: Always
 operator:
-  replicas: 2
+  replicas: 3
+  podDisruptionBudget: true
   logLevel: debug
   extraEnv:
     - name: LOG_LEVEL
@@ -56,6 +58,10 @@ networkPolicy:
   apiServerTo:
     - ipBlock:
         cidr: 192.0.2.1/32
+  objectStorePorts: [7480]
+  objectStoreTo:
+    - ipBlock:
+        cidr: 192.0.2.2/32
   nodeMetricsFrom:
     - namespaceSelector:
         matchLabels:

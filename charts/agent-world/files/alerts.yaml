@@ -1,10 +1,183 @@
 # Prometheus alerting rules. The chart wraps them in a PrometheusRule, and Prometheus can also load this file directly.
 # The chart's PodMonitor copies the label agentworld_dev_world from the pods to their metrics.
+#
+# A failed node or operator reports nothing, and its successor reports under other labels. The recording rules therefore
+# combine three witnesses: the operator, the surviving nodes, and Prometheus's own metric `up`. A rule that reads its
+# own result, or its series in ALERTS, gets that of the previous evaluation, and so keeps it while a witness is away.
+# The order of the rules matters, and they must stay in one group.
 groups:
   - name: agent-world
     rules:
+      # The conditions that the operator has reported last. They are kept for up to a day while it has no leader.
+      - record: agentworld:operator_world_condition
+        expr: >-
+          max by (namespace, job, world, condition, status, reason) (
+            agentworld_operator_world_condition{
+              condition=~"Ready|Initialized|QuorumAvailable|Moving|Degraded|FaultTolerant"
+            }
+          )
+          or (
+            agentworld:operator_world_condition
+            unless on (namespace, job) (agentworld_operator_leader == 1 or agentworld_operator_world_condition)
+            and on (namespace, job) last_over_time(agentworld_operator_worlds[1d])
+          )
+
+      # The same, with the labels that the metrics of the World's nodes have.
+      - record: agentworld:world_condition
+        expr: >-
+          label_replace(
+            label_replace(
+              max by (world, condition, status, reason) (agentworld:operator_world_condition),
+              "namespace", "$1", "world", "(.+)/.+"
+            ),
+            "agentworld_dev_world", "$1", "world", ".+/(.+)"
+          )
+
+      # 1 or 0 if a running operator knows whether the World is ready. It does not poll the nodes of an invalid World.
+      - record: agentworld:world_ready
+        expr: >-
+          max by (namespace, agentworld_dev_world) (
+            (
+              agentworld:world_condition{condition="Ready", status="True"}
+              or agentworld:world_condition{condition="Ready", status="False", reason!="InvalidSpec"} * 0
+            )
+            and on (world) agentworld_operator_world_condition
+          )
+
+      # The Worlds that are not meant to run: hibernated, waiting for other parties to found them, or deleted. The pods
+      # of a deleted World remain targets for as long as their Kubernetes node is down.
+      - record: agentworld:world_exempt
+        expr: >-
+          max by (namespace, agentworld_dev_world) (
+            agentworld:world_condition{condition="QuorumAvailable", reason="Hibernated"}
+            or agentworld:world_condition{condition="Initialized", reason="WaitingForGenesis"}
+          )
+          or (
+            (
+              max by (namespace, agentworld_dev_world) (
+                last_over_time(agentworld:world_condition{condition="Ready"}[1d])
+              )
+              and on () agentworld_operator_leader == 1
+              or agentworld:world_exempt
+            )
+            and max by (namespace, agentworld_dev_world) (up{agentworld_dev_world!=""}) == 0
+            unless on (namespace, agentworld_dev_world) agentworld:world_condition
+            unless on (namespace) label_replace(
+              agentworld_operator_namespace_unavailable, "namespace", "$1", "watched_namespace", "(.+)"
+            )
+          )
+
+      - record: agentworld:node_down
+        expr: >-
+          max by (namespace, agentworld_dev_world, pod) (up{agentworld_dev_world!=""}) == 0
+          unless on (namespace, agentworld_dev_world) agentworld:world_exempt
+
+      # 1 if any pod of a World answers, or any of its gateways. An evicted pod is not even a target, so pods that have
+      # vanished count as 0 until the operator confirms that the World does not need them.
+      - record: agentworld:world_pods_up
+        expr: >-
+          max by (namespace, agentworld_dev_world) (up{agentworld_dev_world!=""})
+          or label_replace(
+            max by (namespace, agentworld_dev_world) (
+              up{agentworld_dev_world!="", pod=~".+-gateway-.+", pod!~".+-gateway-[0-9]+"}
+            ),
+            "pods", "gateways", "", ""
+          )
+          or (
+            agentworld:world_pods_up * 0
+            and on (namespace, agentworld_dev_world) agentworld:world_condition
+            unless on (namespace, agentworld_dev_world) agentworld:world_ready == 1
+          )
+
+      # The Worlds that clients cannot use, according to any witness:
+      # 1. The operator. If it has been silent for ten minutes, nodes that have recovered overrule its last report.
+      # 2. The surviving nodes, none of which sees a quorum.
+      # 3. Prometheus, unless the operator reaches the pods, as it does when a NetworkPolicy blocks only Prometheus.
+      - record: agentworld:world_down
+        expr: >-
+          group by (namespace, agentworld_dev_world) (
+            (
+              agentworld:world_condition{condition="Ready", status="False", reason!="InvalidSpec"}
+              unless on (namespace, agentworld_dev_world) (
+                agentworld:world_pods_up{pods="gateways"} == 1
+                and on (namespace, agentworld_dev_world) agentworld_spare_votes >= 0
+                unless on (namespace, agentworld_dev_world) (
+                  last_over_time(agentworld:world_ready[10m]) or agentworld:world_condition{reason="BlocksLost"}
+                )
+              )
+            )
+            or max by (namespace, agentworld_dev_world) (agentworld_spare_votes) < 0
+            or (agentworld:world_pods_up == 0 unless on (namespace, agentworld_dev_world) agentworld:world_ready == 1)
+          )
+          unless agentworld:world_exempt
+
+      # A new leader reports agentworld_operator_degraded only after it has reconciled the World.
+      - record: agentworld:world_degraded
+        expr: >-
+          max by (namespace, job, world, reason) (agentworld_operator_degraded > 0)
+          or on (world) max by (namespace, job, world, reason) (
+            agentworld:operator_world_condition{condition="Degraded", status="True"}
+          )
+
+      - record: agentworld:world_degraded_timestamp_seconds
+        expr: >-
+          (agentworld:world_degraded_timestamp_seconds and on (world) agentworld:world_degraded)
+          or group by (world) (agentworld:world_degraded) * time()
+
+      # The time of the last complete backup. A node without a bucket reports the age 0. A restarted node counts from
+      # its start, so a node whose bucket lacks old blocks is believed only if no earlier time is known.
+      - record: agentworld:world_backup_timestamp_seconds
+        expr: >-
+          (
+            time() - min by (namespace, agentworld_dev_world) (
+              agentworld_bucket_age_seconds > 0
+              unless on (namespace, pod) agentworld_bucket_height < on (namespace, agentworld_dev_world) group_left () (
+                max by (namespace, agentworld_dev_world) (max_over_time(agentworld_head_height[1h] offset 10m))
+                or max by (namespace, agentworld_dev_world) (agentworld_head_height)
+              )
+            )
+            or agentworld:world_backup_timestamp_seconds and on (namespace, agentworld_dev_world) (
+              agentworld_bucket_age_seconds > 0
+              or agentworld:world_down
+              or agentworld:node_down
+              or agentworld:world_condition{condition="Degraded", status="True"}
+            )
+            or time() - min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0)
+          )
+          unless agentworld:world_exempt
+
+      # The highest number of revoked keys that any node has reported. The only node that knew them all may have failed.
+      - record: agentworld:world_revoked_keys
+        expr: >-
+          max by (namespace, agentworld_dev_world) (
+            agentworld_revoked_keys
+            or agentworld:world_revoked_keys and on (namespace, agentworld_dev_world) agentworld:node_down
+          )
+
+      - alert: WorldUnavailable
+        expr: agentworld:world_down
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} is unavailable, because it has no quorum or
+            no gateway.
+          description: >-
+            Run `kubectl get pods -o wide -n {{ $labels.namespace }}` and `kubectl get nodes`. If the operator is
+            running, the Ready condition in `kubectl describe aw {{ $labels.agentworld_dev_world }} -n
+            {{ $labels.namespace }}` gives the cause. If not, start it first, because only it recreates validators.
+
       - alert: WorldStalled
-        expr: avg by (namespace, agentworld_dev_world) (agentworld_stalled) > 0.5
+        # Gateways without blocks report no stall, and may outnumber the nodes that do.
+        expr: >-
+          group by (namespace, agentworld_dev_world) (
+            avg by (namespace, agentworld_dev_world) (agentworld_stalled) > 0.5
+            or agentworld:world_condition{condition="Moving", status="False"}
+            and on (namespace, agentworld_dev_world) last_over_time(agentworld:world_ready[10m])
+            or ALERTS{alertname="WorldStalled", alertstate="firing"}
+            and on (namespace, agentworld_dev_world) agentworld:world_down
+          )
+          unless agentworld:world_exempt
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -14,17 +187,65 @@ groups:
             condition explains why the validators are waiting, and how to fix it. No committed action is lost.
 
       - alert: WorldDegraded
-        expr: agentworld_operator_degraded > 0
-        for: 15m
+        # With `for`, every change of the reason would start the 15 minutes again.
+        expr: agentworld:world_degraded and on (world) time() - agentworld:world_degraded_timestamp_seconds >= 15 * 60
         labels: {severity: warning}
         annotations:
-          summary: World {{ $labels.world }} is degraded ({{ $labels.reason }}).
+          summary: World {{ $labels.world }} has been degraded for at least 15 minutes ({{ $labels.reason }}).
           description: >-
             Run `kubectl describe aw` for this World. The Degraded condition gives the cause and the remedy. If the
             manifests are invalid, see the Ready condition.
 
+      - alert: WorldSharesNode
+        expr: >-
+          max by (namespace, agentworld_dev_world) (
+            agentworld:world_condition{condition="FaultTolerant", reason="SharedNode"}
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} would not survive the loss of one
+            Kubernetes node.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The FaultTolerant
+            condition names the Kubernetes node and the remedy.
+
+      - alert: WorldSharesZone
+        # This is permanent in a cluster with too few zones, so it should not notify anyone by default.
+        expr: >-
+          max by (namespace, agentworld_dev_world) (
+            agentworld:world_condition{condition="FaultTolerant", reason="SharedZone"}
+          )
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: >-
+            World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} would not survive the loss of one zone.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The FaultTolerant
+            condition names the zone and the remedy.
+
+      - alert: NodeUnreachable
+        expr: agentworld:node_down
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Prometheus cannot scrape node {{ $labels.namespace }}/{{ $labels.pod }}, so its problems raise no alerts.
+          description: >-
+            Run `kubectl describe pod {{ $labels.pod }} -n {{ $labels.namespace }}`. If the pod is healthy, add
+            Prometheus to the chart's networkPolicy.nodeMetricsFrom.
+
       - alert: NodeBehind
-        expr: agentworld_network_height - agentworld_head_height > 10
+        # A node that is cut off does not learn of new blocks, so it is also compared with the other nodes. The offset
+        # covers the time between their scrapes.
+        expr: >-
+          max without (instance) (
+            agentworld_network_height - agentworld_head_height > 10
+            or max by (namespace, agentworld_dev_world) (agentworld_head_height offset 2m)
+            - on (namespace, agentworld_dev_world) group_right agentworld_head_height > 10
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -34,7 +255,7 @@ groups:
             {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and check the log of the pod.
 
       - alert: NodeStorageNearlyFull
-        expr: agentworld_storage_used_ratio >= 0.8
+        expr: max without (instance) (agentworld_storage_used_ratio) >= 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -45,7 +266,10 @@ groups:
             If the volume does not expand, `kubectl describe pvc -n {{ $labels.namespace }}` shows why.
 
       - alert: NodeStorageFull
-        expr: agentworld_storage_full == 1
+        expr: >-
+          max without (instance) (agentworld_storage_full) == 1
+          or max without (alertname, alertstate, severity) (ALERTS{alertname="NodeStorageFull", alertstate="firing"})
+          and on (namespace, pod) agentworld:node_down
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -55,7 +279,10 @@ groups:
             storage.maxSize to expand the volume automatically before it fills up.
 
       - alert: NodeStorageLocked
-        expr: agentworld_storage_locked == 1
+        expr: >-
+          max without (instance) (agentworld_storage_locked) == 1
+          or max without (alertname, alertstate, severity) (ALERTS{alertname="NodeStorageLocked", alertstate="firing"})
+          and on (namespace, pod) agentworld:node_down
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -80,13 +307,16 @@ groups:
             `agentworld proposal state-limit`, or delete data that is no longer needed.
 
       - alert: ConflictingVotes
-        # Nodes keep proofs permanently, so alert only on proofs that appeared in the last day.
+        # Nodes keep proofs permanently, so alert only on proofs that appeared in the last day. The range keeps an
+        # outage of yesterday from making old proofs look new.
         expr: >-
           max by (namespace, agentworld_dev_world) (agentworld_evidence) > (
-            max by (namespace, agentworld_dev_world) (agentworld_evidence offset 1d)
+            max by (namespace, agentworld_dev_world) (max_over_time(agentworld_evidence[1d] offset 1d))
             or max by (namespace, agentworld_dev_world) (agentworld_evidence) * 0
           )
           or max by (namespace, agentworld_dev_world) (agentworld_own_votes_heard_total) > 0
+          or max by (namespace, agentworld_dev_world) (ALERTS{alertname="ConflictingVotes", alertstate="firing"})
+          and agentworld:world_down
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -99,8 +329,12 @@ groups:
 
       - alert: RevocationUnconfirmed
         expr: >-
-          agentworld_revoked_keys < on (namespace, agentworld_dev_world) group_left
-          max by (namespace, agentworld_dev_world) (agentworld_revoked_keys)
+          max without (instance) (agentworld_revoked_keys) < on (namespace, agentworld_dev_world) group_left
+          agentworld:world_revoked_keys
+          or max without (alertname, alertstate, severity) (
+            ALERTS{alertname="RevocationUnconfirmed", alertstate="firing"}
+          )
+          and on (namespace, pod) agentworld:node_down
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -134,14 +368,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Node {{ $labels.namespace }}/{{ $labels.pod }} failed to execute actions and dropped them (cause
+            Node {{ $labels.namespace }}/{{ $labels.pod }} reports actions that were set aside (cause
             {{ $labels.cause }}, module {{ $labels.module }}).
           description: >-
             The pod's log lists the actions. If the cause is a timeout, reduce the work that the module does for one
-            action, or give the validators more CPU.
+            action, or give the validators more CPU. If it is a disagreement, the log names the validators on each
+            side and their engines.
 
       - alert: BeatPostponed
-        expr: max by (namespace, agentworld_dev_world) (agentworld_beat_postponed) == 1
+        expr: >-
+          max by (namespace, agentworld_dev_world) (agentworld_beat_postponed) == 1
+          or max by (namespace, agentworld_dev_world) (ALERTS{alertname="BeatPostponed", alertstate="firing"})
+          and agentworld:world_down
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -150,7 +388,8 @@ groups:
             (periodic timer event) is failing.
           description: >-
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Degraded
-            condition names the failing module. Actions are still being committed, so you can publish corrected rules.
+            condition names the failing module, or the validators that disagree. Actions are still being committed, so
+            you can publish corrected rules.
 
       - alert: RulesFailing
         expr: max by (namespace, agentworld_dev_world, module) (agentworld_failing_rules) > 0
@@ -165,8 +404,7 @@ groups:
             condition names the file and the line. Deploy corrected rules.
 
       - alert: BackupOld
-        # A node without a bucket reports 0.
-        expr: min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0) > 3 * 3600
+        expr: time() - agentworld:world_backup_timestamp_seconds > 3 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -191,7 +429,10 @@ groups:
             field under Storage gives the cause and the remedy.
 
       - alert: CertificateInvalid
-        expr: min by (namespace, agentworld_dev_world) (agentworld_tls_certificate_valid) == 0
+        expr: >-
+          min by (namespace, agentworld_dev_world) (agentworld_tls_certificate_valid) == 0
+          or max by (namespace, agentworld_dev_world) (ALERTS{alertname="CertificateInvalid", alertstate="firing"})
+          and agentworld:world_down
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -219,7 +460,7 @@ groups:
             `kubectl describe certificates -n {{ $labels.namespace }}` to see why it has not been renewed.
 
       - alert: AlertsUndelivered
-        expr: agentworld_dead_letters > 0
+        expr: max without (instance) (agentworld_dead_letters) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -229,18 +470,27 @@ groups:
             the deliveries failed. Once you have repaired the receiver, the alerts are sent again automatically.
 
       - alert: OperatorFailing
+        # The ranges in this rule and the next cover the time that a new leader needs to find the same problem.
         expr: >-
-          increase(agentworld_operator_reconcile_failures_total[15m]) > 10 or agentworld_operator_deaf_watches > 0
+          sum by (namespace, job) (increase(agentworld_operator_reconcile_failures_total[15m])) > 10
+          or max by (namespace, job) (agentworld_operator_deaf_watches) > 0
+          or max by (namespace, job) (ALERTS{alertname="OperatorFailing", alertstate="firing"})
+          and max by (namespace, job) (max_over_time(agentworld_operator_deaf_watches[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The operator in namespace {{ $labels.namespace }} is failing to reconcile or watch Worlds.
           description: >-
-            Check `kubectl logs -n {{ $labels.namespace }} {{ $labels.pod }}`. Worlds keep running, but changes to them
-            are delayed.
+            Check `kubectl logs -n {{ $labels.namespace }} -l app.kubernetes.io/name=agent-world --tail=50`. Worlds keep
+            running, but changes to them are delayed.
 
       - alert: OperatorNamespaceUnavailable
-        expr: max by (namespace, watched_namespace) (agentworld_operator_namespace_unavailable) == 1
+        expr: >-
+          max by (namespace, watched_namespace) (agentworld_operator_namespace_unavailable) == 1
+          or max by (namespace, watched_namespace) (
+            ALERTS{alertname="OperatorNamespaceUnavailable", alertstate="firing"}
+          )
+          and max by (namespace, watched_namespace) (max_over_time(agentworld_operator_namespace_unavailable[5m]))
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -251,13 +501,20 @@ groups:
             `helm upgrade` to restore them. Other namespaces are not affected.
 
       - alert: OperatorGone
+        # A standby does not count. After a day, the alert continues only while Worlds run without any operator, so that
+        # it ends if the product was uninstalled.
         expr: >-
-          count by (namespace) (last_over_time(agentworld_operator_worlds[1d]))
-          unless count by (namespace) (agentworld_operator_worlds)
+          (
+            count by (namespace) (last_over_time(agentworld_operator_worlds[1d]))
+            or count by (namespace) (ALERTS{alertname="OperatorGone", alertstate="firing"})
+            and on () up{agentworld_dev_world!=""}
+            unless on () agentworld_operator_leader == 1
+          )
+          unless count by (namespace) (agentworld_operator_worlds unless agentworld_operator_leader == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The operator in namespace {{ $labels.namespace }} has stopped reporting metrics.
+          summary: The operator in namespace {{ $labels.namespace }} has no active replica.
           description: >-
             Run `kubectl get pods,events -n {{ $labels.namespace }}`. Worlds keep running, but they are not repaired or
             updated while the operator is down.

@@ -2,6 +2,11 @@
 {{- .Values.nameOverride | default .Chart.Name | trunc 63 | trimSuffix "-" }}
 {{- end }}
 
+{{/* The name label of the pod of helm test. */}}
+{{- define "agent-world.checkName" -}}
+{{- include "agent-world.name" . | trunc 57 }}-check
+{{- end }}
+
 {{- define "agent-world.fullname" -}}
 {{- if .Values.fullnameOverride }}
 {{- .Values.fullnameOverride | trunc 54 | trimSuffix "-" }}
@@ -151,12 +156,28 @@ seccompProfile:
   value: {{ include "agent-world.image" (dict "image" .Values.node.image "root" .) | quote }}
 - name: NODE_IMAGE_PULL_POLICY
   value: {{ .Values.node.image.pullPolicy }}
+{{- with .Values.imagePullSecrets }}
+- name: NODE_IMAGE_PULL_SECRETS
+  value: "{{ range $index, $secret := . }}{{ if $index }},{{ end }}{{ $secret.name }}{{ end }}"
+{{- end }}
 {{- if include "agent-world.givesUserIds" . }}
 - name: NODE_USER_ID
   value: any
 {{- end }}
 - name: API_SERVER_PORTS
   value: {{ join "," .Values.networkPolicy.apiServerPorts | quote }}
+{{- with .Values.networkPolicy.apiServerTo }}
+- name: API_SERVER_TO
+  value: {{ toJson . | quote }}
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
+- name: OBJECT_STORE_PORTS
+  value: {{ join "," .Values.networkPolicy.objectStorePorts | quote }}
+{{- with .Values.networkPolicy.objectStoreTo }}
+- name: OBJECT_STORE_TO
+  value: {{ toJson . | quote }}
+{{- end }}
+{{- end }}
 - name: NODE_READERS
   value: {{ .Values.networkPolicy.nodeMetricsFrom | toJson | quote }}
 - name: LOG_LEVEL

@@ -7,9 +7,16 @@ metadata:
   labels:
     {{- include "agent-world.labels" . | nindent 4 }}
 spec:
+  # The pod of helm test has the same rules, so that it fails if and only if they block the operator.
   podSelector:
     matchLabels:
-      {{- include "agent-world.selectorLabels" . | nindent 6 }}
+      app.kubernetes.io/instance: {{ .Release.Name }}
+    matchExpressions:
+      - key: app.kubernetes.io/name
+        operator: In
+        values:
+          - {{ include "agent-world.name" . }}
+          - {{ include "agent-world.checkName" . }}
   policyTypes: [Ingress, Egress]
   ingress:
     # Probes and metrics.
@@ -42,12 +49,16 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- with .Values.networkPolicy.objectStorePorts }}
-    # The buckets that Worlds name in spec.restore.
+    # The buckets of Worlds, to restore them and to check for former worlds.
     - ports:
         {{- range . }}
         - port: {{ . }}
           protocol: TCP
         {{- end }}
+      {{- with $.Values.networkPolicy.objectStoreTo }}
+      to:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     {{- end }}
     # The control API of the nodes of all worlds, on their HTTP port or their internal port.
     - to:

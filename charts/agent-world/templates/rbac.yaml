@@ -70,6 +70,10 @@ metadata:
     {{- include "agent-world.labels" . | nindent 4 }}
 rules:
   {{- include "agent-world.rules" . | nindent 2 }}
+  # The zone and the readiness of the Kubernetes nodes that run validators. A Role cannot grant this.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -1,7 +1,7 @@
 # An MCP server for the World aurora. It needs two Secrets: see docs/operations/agents-on-kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [mcp.yaml]
+resources: [mcp.yaml, policy.yaml]
 images:
   # Set newName to the node image in your registry.
-  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.3.0}
+  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.4.0}

@@ -151,7 +151,7 @@ spec:
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'Current conditions of the AgentKey: Ready, Reconciling and Stalled.'
+                description: 'Current conditions of the AgentKey: Ready, Reconciling, Stalled and KeyReused.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map
@@ -203,6 +203,12 @@ spec:
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
+              progressDeadline:
+                description: Time by which the change must reach the gateways, or else Stalled becomes True. Only set during
+                  that wait.
+                type: string
+                maxLength: 40
+                format: date-time
               registered:
                 description: Whether an agent has ever registered with this id. If it is false unexpectedly, check spec.agentId
                   for a typo.

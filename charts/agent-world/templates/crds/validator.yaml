@@ -1486,6 +1486,10 @@ spec:
                 type: string
                 maxLength: 64
                 pattern: ^[0-9a-f]{64}$
+              engine:
+                description: WebAssembly engine and CPU architecture of the validator, such as "wasmtime 51.0.0 on x86_64".
+                type: string
+                maxLength: 128
               lastSeenTime:
                 description: Time at which the validator last responded to the operator. It is updated only when another part
                   of the status changes.

@@ -60,6 +60,11 @@ spec:
       type: date
       jsonPath: .metadata.creationTimestamp
       description: Time since the resource was created.
+    - name: Built by
+      type: string
+      jsonPath: .status.builtBy
+      description: Release that built the active version.
+      priority: 1
     - name: Approval
       type: string
       jsonPath: .spec.approval
@@ -147,6 +152,58 @@ spec:
                 type: object
                 maxProperties: 64
                 x-kubernetes-preserve-unknown-fields: true
+                additionalProperties:
+                  x-kubernetes-preserve-unknown-fields: true
+                  nullable: true
+                  additionalProperties:
+                    x-kubernetes-preserve-unknown-fields: true
+                    nullable: true
+                    additionalProperties:
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                      additionalProperties:
+                        x-kubernetes-preserve-unknown-fields: true
+                        nullable: true
+                        additionalProperties:
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                          additionalProperties:
+                            x-kubernetes-preserve-unknown-fields: true
+                            nullable: true
+                            additionalProperties:
+                              x-kubernetes-preserve-unknown-fields: true
+                              nullable: true
+                              additionalProperties:
+                                x-kubernetes-preserve-unknown-fields: true
+                                nullable: true
+                                additionalProperties:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  nullable: true
+                                  additionalProperties:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    nullable: true
+                                    additionalProperties:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      nullable: true
+                                      additionalProperties:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        nullable: true
+                                        additionalProperties:
+                                          x-kubernetes-preserve-unknown-fields: true
+                                          nullable: true
+                                          additionalProperties:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            nullable: true
+                                            additionalProperties:
+                                              x-kubernetes-preserve-unknown-fields: true
+                                              nullable: true
+                                              additionalProperties:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                nullable: true
+                                                additionalProperties:
+                                                  x-kubernetes-preserve-unknown-fields: true
+                                                  nullable: true
+                                                  maxProperties: 0
               approval:
                 description: Automatic activates a change as soon as its dry run has passed. Manual stops after the dry run,
                   until the proposal is approved with `agentworld proposal approve` or this field is set to Automatic.
@@ -166,7 +223,7 @@ spec:
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'Current conditions of the WorldModule: Ready, Reconciling, Stalled and Degraded.'
+                description: 'Current conditions of the WorldModule: Ready, Reconciling, Stalled, Degraded and SecurityFixMissing.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map
@@ -215,12 +272,23 @@ spec:
                   version was not deployed from this resource.
                 type: string
                 maxLength: 64
+              builtBy:
+                description: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown`
+                  for a release that is newer than the operator, and not set for other WebAssembly.
+                type: string
+                maxLength: 64
               sinceHeight:
                 description: Height of the block since which the version has been active.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
+              progressDeadline:
+                description: Time by which the change must reach the gateways, or else Stalled becomes True. Only set during
+                  that wait.
+                type: string
+                maxLength: 40
+                format: date-time
               proposal:
                 description: Number of the governance proposal for the latest change.
                 type: integer

@@ -6,8 +6,8 @@ metadata:
   name: {{ include "agent-world.fullname" . }}-check
   namespace: {{ .Release.Namespace }}
   labels:
-    # These differ from the selector labels, so that the operator's Service and NetworkPolicy do not select this pod.
-    app.kubernetes.io/name: {{ include "agent-world.name" . }}-check
+    # These differ from the selector labels, so that the operator's Service and disruption budget do not select this pod.
+    app.kubernetes.io/name: {{ include "agent-world.checkName" . }}
     app.kubernetes.io/instance: {{ .Release.Name }}
     app.kubernetes.io/managed-by: {{ .Release.Service }}
     {{- with .Values.commonLabels }}
@@ -27,6 +27,20 @@ spec:
   {{- with .Values.imagePullSecrets }}
   imagePullSecrets:
     {{- toYaml . | nindent 4 }}
+  {{- end }}
+  # Run on the operator's Kubernetes nodes, because other nodes may have another path to the API server.
+  {{- with .Values.operator.nodeSelector }}
+  nodeSelector:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with .Values.operator.tolerations }}
+  tolerations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with (.Values.operator.affinity).nodeAffinity }}
+  affinity:
+    nodeAffinity:
+      {{- toYaml . | nindent 6 }}
   {{- end }}
   securityContext:
     {{- include "agent-world.podSecurityContext" . | nindent 4 }}

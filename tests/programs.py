@@ -1,0 +1,29 @@
+"""Prometheus, promtool and Traefik, for the slow tests that run them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+
+from localcluster import kubernetes_tools
+
+
+def require_program(name: str) -> str:
+    """Return the path of a program, which is installed on its first use.
+
+    On a machine that cannot install it, the test is skipped, except in CI. A failed installation fails the test.
+    """
+    try:
+        return str(kubernetes_tools.provide(name))
+    except kubernetes_tools.NoInstallerError as error:
+        if os.environ.get("CI"):
+            raise
+        pytest.skip(str(error))
+
+
+def promtool(*words: str) -> None:
+    """Run promtool and assert that it succeeds."""
+    result = subprocess.run([require_program("promtool"), *words], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
