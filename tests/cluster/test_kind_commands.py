@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -17,8 +18,17 @@ case "$(basename "$0") $1 $2" in
   "kind get clusters") cat "$CLUSTERS" ;;
   "kind create cluster")
     echo mine >>"$CLUSTERS"
-    for word in "$@"; do case $word in --kubeconfig=*) : >"${word#*=}" ;; esac; done ;;
-  "kind delete cluster") : >"$CLUSTERS" ;;
+    echo running >"$NODES/mine-control-plane"
+    for number in $(grep -n 'role: worker' "${4#*=}" | cut -d: -f1); do echo running >"$NODES/mine-worker$number"; done
+    : >"${5#*=}" ;;
+  "kind export kubeconfig") grep -q running "$NODES/mine-control-plane" && : >"${4#*=}" ;;
+  "kind get nodes") ls "$NODES" ;;
+  "kind delete cluster") : >"$CLUSTERS"; rm "$NODES"/* ;;
+  "docker container inspect") shift 3; for name in "$@"; do cat "$NODES/$name"; done ;;
+  "docker stop "*) shift; for name in "$@"; do echo exited >"$NODES/$name"; done ;;
+  "docker start "*) grep -q exited "$NODES/$2" && echo running >"$NODES/$2" ;;
+  "docker unpause "*) grep -q paused "$NODES/$2" && echo running >"$NODES/$2" ;;
+  "kubectl "*" wait") if [ -e "$NODES.late" ]; then rm "$NODES.late"; exit 1; fi ;;
   kubectl*) echo True ;;
 esac
 """
@@ -31,11 +41,20 @@ class Machine(StubMachine):
         super().__init__(folder)
         self.calls, self.clusters = folder / "calls", folder / "clusters"
         self.clusters.touch()
+        self.nodes = folder / "nodes"
+        """Has a file for each container, with its state."""
+        self.nodes.mkdir()
+        for name in ("cut", "grep", "ls", "rm"):
+            (self.bin / name).symlink_to(str(shutil.which(name)))
         for name in ("docker", "kind", "kubectl", "helm"):
             self.add(name, STAND_IN)
         environment = self.environment | {"CALLS": str(self.calls), "CLUSTERS": str(self.clusters)}
+        environment["NODES"] = str(self.nodes)
         self.state = folder / "agent-world" / "cluster" / "state" / "mine"
         self.tool = Tool("mine", environment)
+
+    def states(self) -> list[str]:
+        return [path.read_text().strip() for path in sorted(self.nodes.iterdir())]
 
     def called(self, program: str) -> list[list[str]]:
         lines = [line.split("\t") for line in self.calls.read_text().splitlines()]
@@ -51,7 +70,7 @@ def test_kind_is_the_provider_when_docker_is_running(machine: Machine) -> None:
     assert machine.tool.run("provider") == "kind\n"
 
 
-def test_up_creates_once_and_down_deletes(machine: Machine) -> None:
+def test_up_creates_once_and_purge_deletes(machine: Machine) -> None:
     machine.tool.run("up", "--nodes", "2")
     machine.tool.run("up", "--nodes", "2")
     created = [words for words in machine.called("kind") if words[0] == "create"]
@@ -64,6 +83,39 @@ def test_up_creates_once_and_down_deletes(machine: Machine) -> None:
     assert machine.tool.try_run("status").returncode == 3
     machine.tool.run("down")
     assert len([words for words in machine.called("kind") if words[0] == "delete"]) == 1
+
+
+def test_down_keeps_the_containers_and_up_starts_them_again(machine: Machine) -> None:
+    machine.tool.run("up", "--nodes", "2")
+    machine.tool.run("down")
+    assert machine.states() == ["exited"] * 3
+    assert machine.tool.try_run("status").returncode == 3
+    machine.tool.run("up")
+    assert machine.states() == ["running"] * 3
+    assert machine.tool.try_run("status").returncode == 0
+    assert [words[0] for words in machine.called("kind") if words[0] in ("create", "delete")] == ["create"]
+
+
+def test_up_repairs_a_paused_node_and_waits_for_every_node(machine: Machine) -> None:
+    machine.tool.run("up", "--nodes", "2")
+    names = sorted(path.name for path in machine.nodes.iterdir())
+    (machine.nodes / names[-1]).write_text("paused\n")
+    status = machine.tool.try_run("status")
+    assert (status.returncode, f"{names[-1]} is paused" in status.stdout) == (3, True)
+    machine.calls.write_text("")
+    machine.nodes.with_suffix(".late").touch()
+    machine.tool.run("up")
+    assert machine.states() == ["running"] * 3
+    awaited = [words[2].removeprefix("node/") for words in machine.called("kubectl") if words[1] == "wait"]
+    assert awaited == [names[0], *names], "a node that is not ready is asked again"
+
+
+@pytest.mark.parametrize(("nodes", "cause"), [("2", "from 1 to 2 nodes"), ("0", "between 1 and 9")])
+def test_up_refuses_a_number_of_nodes_that_it_cannot_provide(machine: Machine, nodes: str, cause: str) -> None:
+    machine.tool.run("up")
+    done = machine.tool.try_run("up", "--nodes", nodes)
+    assert (done.returncode, cause in done.stderr) == (1, True)
+    assert machine.states() == ["running"]
 
 
 def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None:

@@ -12,7 +12,7 @@ from localcluster import kubernetes_tools
 from localcluster.commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, wait_until
 from localcluster.slots import locked
 from tests.cluster.conftest import REPOSITORY
-from tests.cluster.stubs import StubMachine
+from tests.cluster.stubs import StubMachine, write_stub
 
 SCRIPT = str(REPOSITORY / "hack" / "kubernetes-tools")
 INSTALLED, BUILT = "k8s1.33.1-helm4.1.0", "k8s1.36.3-helm4.3"
@@ -164,3 +164,24 @@ def test_a_concurrent_run_waits_and_does_not_install_again(machine: StubMachine)
     assert "waiting for another installation" in message
     assert (first.returncode, second.returncode) == (0, 0)
     assert len(calls.read_text().splitlines()) == 1
+
+
+def test_traefik_is_installed_on_its_first_use_only(machine: StubMachine) -> None:
+    calls = add_micromamba(machine)
+    write_stub(machine.directory / "packages" / "traefik", '[ "$1" = version ]')
+    kubernetes_tools.install()
+    assert "traefik=" not in calls.read_text()
+    assert kubernetes_tools.provide("traefik") == kubernetes_tools.provide("traefik")
+    assert calls.read_text().count("traefik=") == 1
+
+
+def test_a_missing_installer_differs_from_a_failed_installation(machine: StubMachine) -> None:
+    """Tests are skipped for the former, and fail for the latter."""
+    with pytest.raises(kubernetes_tools.NoInstallerError, match="apt-get"):
+        kubernetes_tools.provide("promtool")
+    add_micromamba(machine)
+    with pytest.raises(ClusterError, match="prometheus does not run here") as failure:
+        kubernetes_tools.provide("prometheus")
+    assert not isinstance(failure.value, kubernetes_tools.NoInstallerError)
+    machine.add("promtool")
+    assert kubernetes_tools.provide("promtool") == machine.bin / "promtool"

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from localcluster.commands import DEFAULT_TIMEOUT_SECONDS, wait_until
+from localcluster.settings import BUSYBOX_IMAGE
 from tests.cluster.conftest import Tool
 from tests.cluster.remains import Remains
 
@@ -36,6 +39,12 @@ spec:
       volumeMounts: [{name: data, mountPath: /data}]
   volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
 """
+DENY_INGRESS = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {matchLabels: {run: server}}, policyTypes: [Ingress]}
+"""
 
 
 @pytest.fixture
@@ -59,6 +68,30 @@ def run_box(tool: Tool, folder: Path) -> None:
     manifest.write_text(POD)
     tool.run("kubectl", "apply", "--filename", str(manifest))
     tool.run("kubectl", "wait", "--for=condition=Ready", "pod/box", f"--timeout={DEFAULT_TIMEOUT_SECONDS}s")
+
+
+def run_busybox(tool: Tool, name: str, *, node: str, script: str) -> str:
+    """Start a pod on a node, and return its address."""
+    placement = json.dumps({"spec": {"nodeName": node}})
+    tool.run("kubectl", "run", name, f"--image={BUSYBOX_IMAGE}", f"--overrides={placement}", "--", "sh", "-c", script)
+    tool.run("kubectl", "wait", "--for=condition=Ready", f"pod/{name}", f"--timeout={DEFAULT_TIMEOUT_SECONDS}s")
+    return tool.run("kubectl", "get", "pod", name, "--output=jsonpath={.status.podIP}")
+
+
+def assert_policies_are_enforced(tool: Tool, folder: Path) -> None:
+    """Check that a policy blocks the pod ``box`` on the server's node and a pod on another node, but not the host."""
+    server = run_busybox(tool, "server", node="node1", script="exec httpd -f -p 8000 -h /")
+    run_busybox(tool, "remote", node="node2", script="exec sleep 3600")
+
+    def exit_codes() -> list[int]:
+        connect = ("nc", "-w", "2", server, "8000", "-e", "true")
+        return [tool.try_run("kubectl", "exec", client, "--", *connect).returncode for client in ("box", "remote")]
+
+    wait_until(lambda: exit_codes() == [0, 0], what="connections without a policy")
+    (folder / "deny.yaml").write_text(DENY_INGRESS)
+    tool.run("kubectl", "apply", "--filename", str(folder / "deny.yaml"))
+    wait_until(lambda: exit_codes() == [1, 1], what="the policy to block both clients")
+    socket.create_connection((server, 8000), timeout=DEFAULT_TIMEOUT_SECONDS).close()
 
 
 def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(
@@ -95,7 +128,9 @@ def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_anoth
     assert other.run("kubectl", "exec", "box", "--", "cat", "/data/log") == "started\n"
 
 
-def test_restarted_cluster_keeps_its_objects_and_volumes_and_can_add_nodes(tool: Tool, tmp_path: Path) -> None:
+def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_on_added_nodes(
+    tool: Tool, tmp_path: Path
+) -> None:
     tool.run("up")
     run_box(tool, tmp_path)
     before = Remains(tool.name)
@@ -111,6 +146,7 @@ def test_restarted_cluster_keeps_its_objects_and_volumes_and_can_add_nodes(tool:
         return tool.try_run("kubectl", "exec", "box", "--", "cat", "/data/log").stdout.startswith("started\n" * 2)
 
     wait_until(started_again, what="the pod, with its volume")
+    assert_policies_are_enforced(tool, tmp_path)
 
 
 def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:

@@ -163,9 +163,9 @@ class Cluster:
             force = ("--grace-period=0", "--force", "--wait=false", "--ignore-not-found")
             self.kubectl("-n", SYSTEM, "delete", "pod", name, *force)
 
-    def operator_logs(self) -> str:
-        """Return the last 60 lines of the operator's log."""
-        return self.kubectl("-n", SYSTEM, "logs", "deployment/agent-world", "--tail=60")
+    def operator_logs(self, lines: int = 60) -> str:
+        """Return the last lines of each operator replica's log, or all of them if ``lines`` is -1."""
+        return self.kubectl("-n", SYSTEM, "logs", "-l", OPERATOR, "--prefix", f"--tail={lines}")
 
 
 class Namespace:

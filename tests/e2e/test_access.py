@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import http.client
 import json
 import os
+import re
 import shlex
 import socket
 import subprocess
@@ -17,13 +19,18 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 
+from agentworld_client import keys
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.submit import Agent
 from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import token_digest
 from tests.authority import Authority
-from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, TOOL, Namespace, RunningWorld, world
+from tests.e2e.kube import REPOSITORY, TIMEOUT_SECONDS, TOOL, Namespace, RunningWorld, wait_until, world
 from tests.e2e.test_faults import wait_for_commit
-from tests.e2e.traffic import Traffic, assert_each_once
+from tests.e2e.traefik import running_traefik
+from tests.e2e.traffic import Traffic, assert_each_once, commit
 
 BOT, AUDITOR = "token-of-the-bot-0123456789", "token-of-the-auditor-0123456789"
 TOKENS = [
@@ -45,10 +52,11 @@ class Vault(RunningWorld):
         self.directory, self.authority, self.ca_file = directory, Authority(), directory / "ca.crt"
         self.ca_file.write_text(self.authority.pem)
 
-    def issue_certificate(self) -> str:
-        """Store a new certificate in the World's Secret, and return its fingerprint."""
-        certificate = self.authority.issue([self.host])
-        self.namespace.write_secret("vault-tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+    def issue_certificate(self, secret: str = "vault-tls", host: str = "") -> str:
+        """Store a new certificate in a Secret, by default the gateways' own, and return its fingerprint."""
+        certificate = self.authority.issue([host or self.host, "vault-gateway"])
+        entries = {"tls.crt": certificate.chain, "tls.key": certificate.private_key, "ca.crt": self.authority.pem}
+        self.namespace.write_secret(secret, entries)
         return describe_certificate(certificate.chain).fingerprint
 
     def served_fingerprint(self) -> str:
@@ -73,15 +81,16 @@ class Vault(RunningWorld):
             seconds=2 * TIMEOUT_SECONDS,
         )
 
-    def connect(self, path: str, token: str) -> http.client.HTTPSConnection:
+    def connect(self, path: str, token: str, address: tuple[str, int] | None = None) -> http.client.HTTPSConnection:
         """Send a GET request, and return the connection from which the response can be read."""
         context = self.authority.client_context()
-        connection = http.client.HTTPSConnection(self.host, self.port, context=context, timeout=TIMEOUT_SECONDS)
+        host, port = address or (self.host, self.port)
+        connection = http.client.HTTPSConnection(host, port, context=context, timeout=TIMEOUT_SECONDS)
         connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
         return connection
 
-    def status_code(self, token: str, path: str = "/v1/status") -> int:
-        with contextlib.closing(self.connect(path, token)) as connection, connection.getresponse() as response:
+    def status_code(self, token: str, path: str = "/v1/status", *, address: tuple[str, int] | None = None) -> int:
+        with contextlib.closing(self.connect(path, token, address)) as connection, connection.getresponse() as response:
             return response.status
 
     def plugin(self, *words: str) -> str:
@@ -100,7 +109,7 @@ class Vault(RunningWorld):
         """Return the logs of the operator and the nodes, the events, and all objects except Secrets."""
         namespace = self.namespace
         texts = [
-            namespace.cluster.kubectl("-n", SYSTEM, "logs", "deployment/agent-world"),
+            namespace.cluster.operator_logs(-1),
             namespace.kubectl("logs", "-l", "agentworld.dev/world=vault", "--tail=-1", "--all-containers"),
             json.dumps(namespace.find("agentworld,events,pods,deployments,configmaps")),
         ]
@@ -113,6 +122,51 @@ def read_until_cut(stream: http.client.HTTPResponse) -> float:
         while stream.read1():
             pass
     return time.monotonic()
+
+
+def read_traefik_steps(namespace: str) -> list[dict]:
+    """Return the YAML blocks of the guide's section on Traefik, with the names of this test."""
+    guide = (REPOSITORY / "docs/operations/exposing-a-world.md").read_text(encoding="utf-8")
+    section = guide.partition("## Expose the gateways with an Ingress")[2].partition("\n## ")[0]
+    for example, ours in {"games": namespace, "aurora": "vault", "world.example.com": "localhost"}.items():
+        section = section.replace(example, ours)
+    return [yaml.safe_load(block) for block in re.findall(r"```yaml\n(.*?)```", section, flags=re.DOTALL)]
+
+
+async def act_and_follow(client: GatewayClient) -> None:
+    """Commit two actions one by one, and read each block from one event stream before the next action."""
+    async with asyncio.timeout(TIMEOUT_SECONDS), client:
+        agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id="outsider")
+        async with contextlib.aclosing(client.events(1)) as blocks:
+            for kind, payload in (("agent.register", {"position": [0, 0]}), ("agent.move", {"to": [1, 1]})):
+                (action_id,) = await commit(client, [agent.act(kind, payload)])
+                height = await client.height_of_action(action_id)
+                while (await anext(blocks))["height"] < height:
+                    continue
+
+
+def assert_traefik_carries_requests_sockets_and_streams(vault: Vault) -> None:
+    namespace = vault.namespace
+    ingress, transport, service = read_traefik_steps(namespace.name)
+    vault.issue_certificate("vault-public-tls", host="localhost")
+    with running_traefik(namespace.cluster, vault.directory) as traefik:
+
+        def reaches_gateway() -> bool:
+            try:
+                return vault.status_code(BOT, address=("localhost", traefik.port)) == 200
+            except OSError:  # Traefik does not listen yet, or has not loaded the certificate.
+                return False
+
+        namespace.patch("aw", "vault", ingress["spec"])
+        namespace.apply(transport)
+        namespace.patch("aw", "vault", service["spec"])
+        wait_until("Traefik reaches the gateway", reaches_gateway, explain=traefik.log)
+        client = GatewayClient(f"https://localhost:{traefik.port}", token=BOT, ca_file=vault.ca_file)
+        asyncio.run(act_and_follow(client))
+        long_lived = {("GET", "/v1/socket"), ("GET", "/v1/events")}
+        wait_until("both connections are logged", lambda: long_lived <= set(traefik.requests()), explain=traefik.log)
+        assert ("POST", "/v1/actions") not in traefik.requests(), "the client fell back to HTTP"
+        assert traefik.requests().count(("GET", "/v1/events")) == 1, "the stream was cut"
 
 
 def test_protection_renewal_rotation_and_revocation_under_load(
@@ -171,6 +225,9 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     assert vault.pod_identities() == pods, "no validator has restarted"
     assert vault.status["access"]["certificate"]["fingerprint"] == fingerprint
     assert_each_once(vault.url, [*patient.committed, *strict.committed], token=BOT, ca_file=vault.ca_file)
+
+    if namespace.cluster.provider == "local":  # This machine cannot reach the pods of kind.
+        assert_traefik_carries_requests_sockets_and_streams(vault)
 
     assert "vault-3" in vault.plugin("status", "vault")
     (ticket,) = json.loads(vault.plugin("share", "vault", "--player=ada", f"--public={vault.url}", "-ojson"))["tickets"]

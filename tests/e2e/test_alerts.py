@@ -85,14 +85,14 @@ def ward(cluster: Cluster) -> Iterator[RunningWorld]:
 
 @contextmanager
 def without_operator(cluster: Cluster) -> Iterator[None]:
-    """Scale the operator to zero, and back to one on exit."""
+    """Scale the operator to zero, and back to two on exit."""
     scale = ("-n", SYSTEM, "scale", "deployment/agent-world")
     cluster.kubectl(*scale, "--replicas=0")
     try:
         wait_until("no operator", lambda: not cluster.operator_pods())
         yield
     finally:
-        cluster.kubectl(*scale, "--replicas=1")
+        cluster.kubectl(*scale, "--replicas=2")
         cluster.wait_operator()
 
 

@@ -18,7 +18,7 @@ import pytest
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
-from tests.e2e.kube import TIMEOUT_SECONDS, TOOL, Body, Cluster, Namespace, signal_pod, wait_until
+from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, TOOL, VERSION, Body, Cluster, Namespace, signal_pod, wait_until
 from tests.e2e.town import MODULES, BackedUpTown, Town
 from tests.integration.buckets import serving
 
@@ -79,6 +79,7 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
     status = town.module()
     row = town.namespace.kubectl("get", "worldmodule", "town", "--no-headers").split()
     assert {"True", status["version"], status["sourceHash"][:12], str(status["sinceHeight"])} <= set(row)
+    assert status["builtBy"] == VERSION
 
 
 def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network(town: Town) -> None:
@@ -149,15 +150,16 @@ def wait_for_stored_build(town: Town, record: Body) -> None:
 
 
 def kill_operator_after(town: Town, wait_for_step: Callable[[], object]) -> None:
-    """Send SIGKILL to the operator as soon as a step is done, and have a new one take over."""
+    """Send SIGKILL to both operator replicas as soon as a step is done, and have a new one take over."""
     cluster = town.namespace.cluster
-    wait_until("a scheduled operator", lambda: any("nodeName" in pod["spec"] for pod in cluster.operator_pods()))
-    (pod,) = cluster.operator_pods()
+    wait_until("scheduled operators", lambda: sum("nodeName" in pod["spec"] for pod in cluster.operator_pods()) == 2)
+    pods = cluster.operator_pods()
     wait_for_step()
-    signal_pod(pod, signal.SIGKILL)
+    for pod in pods:
+        signal_pod(pod, signal.SIGKILL)
     # Skip two delays: the kubelet's restart backoff, and the expiry of the dead operator's Lease.
     cluster.kill_operator()
-    cluster.kubectl("-n", pod["metadata"]["namespace"], "delete", "lease", "agent-world.leader", "--ignore-not-found")
+    cluster.kubectl("-n", SYSTEM, "delete", "lease", "agent-world.leader", "--ignore-not-found")
 
 
 def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_step(town: Town) -> None:

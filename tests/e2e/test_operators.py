@@ -15,8 +15,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def pair(cluster: Cluster) -> Iterator[RunningWorld]:
-    """A world that is managed by two operator replicas."""
-    cluster.install("operator.replicas=2")
+    """A world that is managed by the two operator replicas. The test changes the chart's values."""
     with four_validators(cluster, "pair") as running:
         yield running
     cluster.install()
@@ -42,7 +41,7 @@ def test_operator_failover_and_chart_upgrade_restart_no_pods_and_fail_no_actions
         for process in stopped:
             signal_process(process, signal.SIGCONT)
         wait_for_commit(pair, traffic)
-        cluster.install("operator.replicas=2", "operator.podAnnotations.newer=chart")
+        cluster.install("operator.podAnnotations.newer=chart")
         pair.wait("a new one works", lambda: leader(pair) not in ("", frozen))
         pair.namespace.patch("aw", "pair", {"validators": {"replicas": 4}})
         pair.wait("it does what is asked", lambda: pair.status["validators"]["summary"] == "4/4")

@@ -17,6 +17,7 @@ from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
 from tests.e2e.api_reader import CommandFailed
 from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
+from tests.e2e.power_loss import assert_power_loss_raises_a_lasting_alert, prepare_second_node
 from tests.e2e.traffic import Traffic, assert_each_once, commit
 
 LEASE_SECONDS = 15
@@ -169,11 +170,17 @@ def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: 
     aurora.wait_reasons("ValidatorJoined", "ValidatorLeft")
 
 
-def test_deleted_world_can_be_adopted_and_deletion_policy_delete_removes_its_data(namespace: Namespace) -> None:
-    manifest = world("brief", validators={"replicas": 1})
+@pytest.mark.timeout(1500)
+def test_world_alerts_without_power_and_can_be_deleted_adopted_and_removed_with_its_data(
+    namespace: Namespace, tmp_path: Path
+) -> None:
+    can_cut_power = namespace.cluster.provider == "local"
+    template = prepare_second_node(namespace.cluster) if can_cut_power else {}
+    pods = {"validators": {"replicas": 1, "template": template}, "gateway": {"template": template}}
+    manifest = world("brief", **pods)
     brief = RunningWorld(namespace, "brief")
     # A failed first installation is removed and retried, as Helm and Flux do it, and needs no annotation.
-    namespace.apply(world("brief", validators={"replicas": 1}, image={"tag": "missing", "pullPolicy": "Never"}))
+    namespace.apply(world("brief", **pods, image={"tag": "missing", "pullPolicy": "Never"}))
     brief.wait("the pull fails", lambda: "ImagePullFailed" in namespace.condition("aw", "brief", "Degraded").values())
     brief.wait_reasons("WorldInitialized")  # checked on a new world, because Events expire after an hour
     namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
@@ -182,6 +189,8 @@ def test_deleted_world_can_be_adopted_and_deletion_policy_delete_removes_its_dat
     acknowledged = asyncio.run(act(brief.gateway_url(), 5))
     brief.wait("the operator knows of a block", lambda: brief.status["head"]["height"] > 0)
     genesis = brief.status["genesisHash"]
+    if can_cut_power:
+        assert_power_loss_raises_a_lasting_alert(brief, tmp_path)
     namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     kinds = "aw,awv,awk,pods,services,deployments,leases,roles,rolebindings,serviceaccounts,pdb,netpol"
 

@@ -5,7 +5,7 @@ from .binaries import Binaries
 from .commands import run
 from .control_plane import wait
 from .node import Machine, Node, render
-from .settings import BUSYBOX_IMAGE, Folders
+from .settings import API_PORT_FOR_NODES, BUSYBOX_IMAGE, Folders
 
 PROVISIONER = "volumes"
 
@@ -32,7 +32,13 @@ def wait_ready(machine: Machine, first_node: Node) -> None:
 
 def _template_values(machine: Machine) -> dict[str, str]:
     addresses = machine.addresses
-    return {"dns_ip": addresses.dns_ip, "node1_ip": addresses.node_ip(1), "busybox_image": BUSYBOX_IMAGE}
+    return {
+        "api_port": str(API_PORT_FOR_NODES),
+        "host_ip": addresses.host_ip,
+        "dns_ip": addresses.dns_ip,
+        "node1_ip": addresses.node_ip(1),
+        "busybox_image": BUSYBOX_IMAGE,
+    }
 
 
 def kubectl(binaries: Binaries, folders: Folders, *arguments: str) -> str:

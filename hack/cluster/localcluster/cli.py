@@ -166,7 +166,11 @@ def _parser() -> argparse.ArgumentParser:
 
     up = command("up", "start or repair the cluster; the first run also builds its components")
     up.add_argument(
-        "--nodes", type=int, default=1, metavar="N", help="number of worker nodes, 1 to 9 (default: %(default)s)"
+        "--nodes",
+        type=int,
+        default=1,
+        metavar="N",
+        help="minimum number of worker nodes, 1 to 9; kind cannot add nodes to a cluster (default: %(default)s)",
     )
     down = command("down", "stop the cluster and keep its objects and volumes")
     down.add_argument("--purge", action="store_true", help="also delete the cluster's objects and volumes")
@@ -186,7 +190,7 @@ def _parser() -> argparse.ArgumentParser:
         "--lines", "-n", type=int, default=100, metavar="N", help="show the last N lines (default: %(default)s)"
     )
     logs.add_argument("--follow", "-f", action="store_true", help="stream new log lines")
-    fault = command("fault", "inject a fault: kill, freeze or thaw a component; `up` restarts killed components")
+    fault = command("fault", "kill, freeze or thaw a component (not with kind); `up` restarts killed components")
     fault.add_argument("deed", choices=("kill", "freeze", "thaw"))
     fault.add_argument("component", metavar="COMPONENT", help="a name from `status`, such as kube-apiserver or node2")
     command("kubeconfig", "print the path of the cluster's kubeconfig file")

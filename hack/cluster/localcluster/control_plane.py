@@ -84,6 +84,7 @@ def _api_server_command(folders: Folders, addresses: Addresses) -> list[str]:
         "--bind-address=127.0.0.1",
         f"--secure-port={addresses.ports['api']}",
         f"--advertise-address={addresses.host_ip}",
+        "--endpoint-reconciler-type=none",  # templates/addons.yaml declares the endpoint, which has another port.
         f"--service-cluster-ip-range={addresses.service_network}",
         "--authorization-mode=Node,RBAC",
         "--enable-admission-plugins=NodeRestriction",

@@ -11,6 +11,8 @@ from .progress import step
 PROGRAMS = {
     "runc": "runc",
     "nft": "nftables",
+    "iptables": "iptables",
+    "ipset": "ipset",
     "socat": "socat",
     "conntrack": "conntrack",
     "ip": "iproute2",

@@ -1,17 +1,19 @@
 """The kind provider, for machines on which Docker is running."""
 
+import functools
 import os
 import shutil
 import subprocess
 from pathlib import Path
 
 from . import images, kubernetes_tools
-from .commands import ClusterError, run, succeeds
+from .commands import ClusterError, run, succeeds, wait_until
 from .progress import say, step
 from .settings import REPOSITORY, TOOL_DIR, Folders
 
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
 _PROGRAMS = ("docker", "kind", "kubectl")
+_MAX_NODES = 9
 
 
 class Kind:
@@ -38,25 +40,62 @@ class Kind:
             self.program(name)
 
     def up(self, nodes: int) -> None:
-        """Create the cluster with the given number of schedulable nodes. If it exists, only export its kubeconfig."""
+        """Create the cluster or start its stopped containers, and wait until all nodes are ready.
+
+        Raise ClusterError if it exists with fewer schedulable nodes, because kind cannot add any.
+        """
+        if not 1 <= nodes <= _MAX_NODES:
+            raise ClusterError(f"--nodes must be between 1 and {_MAX_NODES}, not {nodes}")
         self.build()
-        if self._exists():
-            run(["kind", "export", "kubeconfig", *self._name_option(), f"--kubeconfig={self.folders.kubeconfig}"])
-            say(f"cluster {self.folders.name} is already up")
-            return
         self.folders.state.mkdir(parents=True, exist_ok=True)
-        config = self.folders.state / "kind.yaml"
-        config.write_text(configuration(nodes))
-        with step(f"kind cluster {self.folders.name}"):
-            wait = ["--wait=180s", f"--kubeconfig={self.folders.kubeconfig}"]
-            run(["kind", "create", "cluster", *self._name_option(), f"--config={config}", *wait])
+        if self._exists():
+            self._resume(nodes)
+        else:
+            config = self.folders.state / "kind.yaml"
+            config.write_text(configuration(nodes))
+            with step(f"kind cluster {self.folders.name}"):
+                run(
+                    ["kind", "create", "cluster", *self._name_option(), f"--config={config}", self._kubeconfig_option()]
+                )
+        with step("nodes"):
+            for name in self._containers():
+                wait_until(functools.partial(self._is_ready, name), what=f"node {name}; see `logs kubelet`")
         say(f"export KUBECONFIG={self.folders.kubeconfig}")
 
+    def _resume(self, nodes: int) -> None:
+        """Start the containers of an existing cluster that are stopped or paused, and export its kubeconfig."""
+        states = self._container_states()
+        schedulable = max(len(states) - 1, 1)
+        if schedulable < nodes:
+            raise ClusterError(
+                f"cannot grow cluster {self.folders.name} from {schedulable} to {nodes} nodes, because kind cannot add"
+                " nodes. Create another cluster with --name, or delete this one and its volumes with `down --purge`"
+            )
+        for name, state in states.items():
+            if state != "running":
+                with step(f"starting {name}"):
+                    run(["docker", "unpause" if state == "paused" else "start", name])
+        # kind reads the kubeconfig from the control plane's container, which must therefore run first.
+        run(["kind", "export", "kubeconfig", *self._name_option(), self._kubeconfig_option()])
+
+    def _is_ready(self, node: str) -> bool:
+        """Return whether a node is Ready and its kubelet answers. After a restart, the condition alone is stale."""
+        kubectl = ["kubectl", self._kubeconfig_option()]
+        checks = (
+            ["get", f"--raw=/api/v1/nodes/{node}/proxy/healthz"],
+            ["wait", f"node/{node}", "--for=condition=Ready", "--timeout=10s"],
+        )
+        return all(succeeds([*kubectl, *check], seconds=20) for check in checks)
+
     def down(self, *, purge: bool) -> None:
-        """Delete the cluster with all its data. With ``purge``, also delete our state directory."""
-        if self._exists():
+        """Stop the cluster's containers. With ``purge``, delete them with all their data, and our state directory."""
+        exists = self._exists()
+        if exists and purge:
             with step(f"deleting kind cluster {self.folders.name}"):
-                run(["kind", "delete", "cluster", *self._name_option(), f"--kubeconfig={self.folders.kubeconfig}"])
+                run(["kind", "delete", "cluster", *self._name_option(), self._kubeconfig_option()])
+        elif exists:
+            with step(f"stopping kind cluster {self.folders.name}"):
+                run(["docker", "stop", *self._containers()])
         self.folders.kubeconfig.unlink(missing_ok=True)
         if purge and self.folders.state.exists():
             shutil.rmtree(self.folders.state)
@@ -91,9 +130,13 @@ class Kind:
                 )
 
     def status(self) -> bool:
-        """Print the cluster's nodes, and return whether the cluster exists and every node is Ready."""
-        if not self._exists():
+        """Print the cluster's nodes, and return whether all their containers run and every node is Ready."""
+        states = self._container_states() if self._exists() else {}
+        if "running" not in states.values():
             print(f"cluster {self.folders.name} is down")
+            return False
+        if stopped := [f"{name} is {state}" for name, state in states.items() if state != "running"]:
+            print(f"cluster {self.folders.name} is partly down: {', '.join(stopped)}; repair it with `up`")
             return False
         print(f"cluster     {self.folders.name} (kind)")
         print(f"kubeconfig  {self.kubeconfig()}")
@@ -117,7 +160,7 @@ class Kind:
                 f"--lines={lines}",
                 *(["--follow"] if follow else []),
             ]
-            for name in run(["kind", "get", "nodes", *self._name_option()]).split():
+            for name in self._containers():
                 subprocess.run(["docker", "exec", name, *arguments], check=False)
         else:
             label = f"component={component}"
@@ -133,9 +176,9 @@ class Kind:
         raise ClusterError(f"cannot {action} {component}: {remedy}")
 
     def kubeconfig(self) -> Path:
-        """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
+        """Return the path of the admin kubeconfig. Raise ClusterError if the cluster is down."""
         if not self.folders.kubeconfig.exists():
-            raise ClusterError(f"cluster {self.folders.name} does not exist; create it with `up`")
+            raise ClusterError(f"cluster {self.folders.name} is down; start it with `up`")
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
@@ -155,6 +198,19 @@ class Kind:
 
     def _exists(self) -> bool:
         return self.folders.name in run(["kind", "get", "clusters"]).split()
+
+    def _containers(self) -> list[str]:
+        """Return the names of the nodes' containers, including stopped ones. They are also the names of the nodes."""
+        return sorted(run(["kind", "get", "nodes", *self._name_option()]).split())
+
+    def _container_states(self) -> dict[str, str]:
+        """Return Docker's state of each container, such as running, paused or exited."""
+        names = self._containers()
+        states = run(["docker", "container", "inspect", "--format={{.State.Status}}", *names]).split()
+        return dict(zip(names, states, strict=True))
+
+    def _kubeconfig_option(self) -> str:
+        return f"--kubeconfig={self.folders.kubeconfig}"
 
     def _name_option(self) -> list[str]:
         return [f"--name={self.folders.name}"]

@@ -1,7 +1,10 @@
 """Find or install kube-apiserver, etcd and helm for the tests that need an API server but no cluster.
 
 Each program comes from the PATH, or else from a conda-forge environment in the user's cache directory. The local
-cluster's Go build is a second source, with a newer Kubernetes version. Only `install` changes anything on disk.
+cluster's Go build is a second source, with a newer Kubernetes version.
+
+A few slow tests also run Prometheus, promtool or Traefik. `provide` installs each of these on its first use, so that
+`make test` does not download them. Only `install` and `provide` change anything on disk.
 """
 
 import hashlib
@@ -9,11 +12,12 @@ import re
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from . import binaries
-from .commands import ClusterError
+from .commands import ClusterError, succeeds
 from .progress import say, step
 from .settings import DEFAULT_NAME, cache_dir, folders
 from .slots import locked
@@ -23,8 +27,15 @@ PACKAGES = ("kubernetes-server=1.34.3", "etcd=3.4.16", "kubernetes-helm=4.2.0")
 # Helm 3 contacts a cluster even for `install --dry-run=client`, which the chart tests run without one.
 # The oldest API server is the chart's kubeVersion.
 MINIMUM_VERSIONS = {"kube-apiserver": (1, 29), "etcd": (3, 4), "helm": (4, 0)}
+# The conda-forge package of each program that is installed on its first use. conda-forge's prometheus has no promtool,
+# which therefore comes from the distribution.
+ON_DEMAND = {"prometheus": "prometheus=2.34.0", "traefik": "traefik=3.7.1", "promtool": None}
 INSTALL_TIMEOUT_SECONDS = 900
 VERSION_TIMEOUT_SECONDS = 60
+
+
+class NoInstallerError(ClusterError):
+    """A program is not on the PATH, and neither is the package manager that would install it."""
 
 
 @dataclass(frozen=True)
@@ -60,8 +71,7 @@ class Toolset:
 
 def environment_dir() -> Path:
     """Return the directory of the conda-forge environment. It exists only after a complete installation."""
-    digest = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
-    return cache_dir() / "kubernetes-tools" / digest
+    return _directory_for(PACKAGES)
 
 
 def find_installed() -> Toolset:
@@ -100,34 +110,100 @@ def describe_missing(names: list[str]) -> str:
 
 
 def install() -> None:
-    """Install the pinned packages from conda-forge with micromamba, unless they are already installed.
+    """Install the pinned packages from conda-forge with micromamba, unless they are already installed."""
 
-    The environment is created under a temporary name and then renamed, so an interrupted installation is never used.
+    def create(prefix: Path) -> None:
+        _create_environment(prefix, PACKAGES)
+        if broken := [name for name in PROGRAMS if _probe(name, prefix / "bin" / name) is None]:
+            raise ClusterError(f"micromamba succeeded, but these programs do not run here: {', '.join(broken)}")
+
+    _install_once(PACKAGES, create, is_installed=lambda: not find_installed().missing)
+
+
+def provide(name: str) -> Path:
+    """Return the path of a program in ``ON_DEMAND``, and install it first unless it is on the PATH or in the cache.
+
+    Raise NoInstallerError if this machine cannot install it, and ClusterError if the installation fails.
     """
-    target = environment_dir()
+    package = ON_DEMAND[name]
+    cached = _directory_for([package or name]) / "bin" / name
+    for candidate in (shutil.which(name), cached):
+        if candidate is not None and _runs(Path(candidate)):
+            return Path(candidate).absolute()
+    installer = "micromamba" if package else "apt-get"
+    if shutil.which(installer) is None:
+        raise NoInstallerError(f"{name} is not on the PATH, nor is {installer} to install it; install either of them")
+
+    def create(prefix: Path) -> None:
+        if package:
+            _create_environment(prefix, [package])
+        else:
+            _extract_promtool(prefix)
+        if not _runs(prefix / "bin" / name):
+            raise ClusterError(f"{installer} succeeded, but {name} does not run here; put another build on the PATH")
+
+    _install_once([package or name], create, is_installed=lambda: _runs(cached))
+    return cached
+
+
+def _directory_for(packages: Sequence[str]) -> Path:
+    digest = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:16]
+    return cache_dir() / "kubernetes-tools" / digest
+
+
+def _install_once(packages: Sequence[str], create: Callable[[Path], None], *, is_installed: Callable[[], bool]) -> None:
+    """Call ``create`` to fill the directory of these packages, unless another process has done so in the meantime.
+
+    The directory is created under a temporary name and then renamed, so an interrupted installation is never used.
+    """
+    target = _directory_for(packages)
     lock = target.parent / "install.lock"
     with locked(lock, waiting_for="another installation of the Kubernetes tools", seconds=INSTALL_TIMEOUT_SECONDS):
-        if not find_installed().missing:
+        if is_installed():
             return
         for leftover in target.parent.glob("partial-*"):
             shutil.rmtree(leftover)
-        say(f"installing {', '.join(PACKAGES)} from conda-forge into {target}; this is needed once")
+        say(f"installing {', '.join(packages)} into {target}; this is needed once")
         with step("Kubernetes tools"), tempfile.TemporaryDirectory(prefix="partial-", dir=target.parent) as staging:
             prefix = Path(staging, "environment")
-            _create_environment(prefix)
-            if broken := [name for name in PROGRAMS if _probe(name, prefix / "bin" / name) is None]:
-                raise ClusterError(f"micromamba succeeded, but these programs do not run here: {', '.join(broken)}")
+            create(prefix)
             if target.exists():  # damaged, for example by a cache cleaner
                 shutil.rmtree(target)
             prefix.rename(target)
 
 
-def _create_environment(prefix: Path) -> None:
+def _create_environment(prefix: Path, packages: Sequence[str]) -> None:
     channel = ["--override-channels", "--channel", "conda-forge"]
-    command = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, *PACKAGES]
+    _run_installer(["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, *packages])
+
+
+def _extract_promtool(prefix: Path) -> None:
+    """Copy promtool out of its Debian package. Installing the package would need root, and would start a server."""
+    work = prefix.parent
+    for directory in (work / "lists" / "partial", work / "cache", prefix / "bin"):
+        directory.mkdir(parents=True)
+    settings = [
+        f"Dir::State::lists={work / 'lists'}",
+        f"Dir::Cache={work / 'cache'}",
+        "APT::Sandbox::User=root",  # do not switch to the user _apt, who cannot write to the cache directory
+        "Acquire::Retries=3",
+    ]
+    options = ["-qq", *(f"-o{setting}" for setting in settings)]
+    _run_installer(["apt-get", *options, "update"])
+    # Debian 13 has moved promtool into a package of its own.
+    has_own_package = succeeds(["apt-cache", *options, "show", "promtool"], seconds=VERSION_TIMEOUT_SECONDS)
+    _run_installer(["apt-get", *options, "download", "promtool" if has_own_package else "prometheus"], cwd=work)
+    for archive in work.glob("*.deb"):
+        _run_installer(["dpkg-deb", "--extract", str(archive), str(work / "files")])
+    for program in work.glob("files/usr/bin/promtool"):
+        program.rename(prefix / "bin" / program.name)
+
+
+def _run_installer(command: list[str], cwd: Path | None = None) -> None:
     try:
         result = subprocess.run(
             command,
+            cwd=cwd,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -135,10 +211,15 @@ def _create_environment(prefix: Path) -> None:
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise ClusterError(f"micromamba did not finish within {INSTALL_TIMEOUT_SECONDS} s") from error
+        raise ClusterError(f"{command[0]} did not finish within {INSTALL_TIMEOUT_SECONDS} s") from error
     if result.returncode != 0:
         output = "\n".join((result.stdout + result.stderr).strip().splitlines()[-15:])
-        raise ClusterError(f"micromamba exited with code {result.returncode}:\n{output}")
+        raise ClusterError(f"{command[0]} exited with code {result.returncode}:\n{output}")
+
+
+def _runs(program: Path) -> bool:
+    argument = "version" if program.name == "traefik" else "--version"
+    return succeeds([str(program), argument], seconds=VERSION_TIMEOUT_SECONDS)
 
 
 def _probe(name: str, path: str | Path | None) -> Program | None:

@@ -13,7 +13,7 @@ import time
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from . import addons, binaries, cgroups, control_plane, debian, images, node, pki, slots
+from . import addons, binaries, cgroups, control_plane, debian, images, network_policies, node, pki, slots
 from .api import Api
 from .commands import ClusterError
 from .node import Machine, Node
@@ -86,13 +86,14 @@ class Local:
         api = Api(self.folders, machine.addresses)
         with step("API server"):
             control_plane.start_controllers(self.folders, machine.addresses, self.processes, api)
-        with step("kubelets, DNS, volumes"):
+        with step("kubelets, NetworkPolicies, DNS, volumes"):
             addons.apply(machine)
             for cluster_node in nodes:
                 cluster_node.join()
             addons.start(machine, nodes[0])
             for cluster_node in nodes:
                 cluster_node.wait_ready(api)
+                network_policies.enforce(cluster_node)
             addons.wait_ready(machine, nodes[0])
             default_account = "/api/v1/namespaces/default/serviceaccounts/default"
             control_plane.wait(self.processes, control_plane.CONTROLLERS, lambda: api.exists(default_account))

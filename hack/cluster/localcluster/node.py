@@ -1,4 +1,4 @@
-"""A Kubernetes node that consists of containerd, kubelet and kube-proxy in their own Linux namespaces.
+"""A Kubernetes node that consists of containerd, kubelet, kube-proxy and a policy controller in Linux namespaces.
 
 Each node has its own mount, network, PID, UTS and IPC namespaces. Its /run and /var are private, so the components keep
 their default paths without writing to the host's.
@@ -8,6 +8,7 @@ and its network. `down` stops nodes this way, and tests use it to simulate a pow
 """
 
 import os
+import socket
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -22,9 +23,10 @@ from .commands import ClusterError, run, uninterrupted, wait_until
 from .control_plane import wait
 from .debian import find
 from .processes import Processes
-from .settings import BUSYBOX_IMAGE, MAX_NODES, PAUSE_IMAGE, TOOL_DIR, Addresses, Folders
+from .settings import API_PORT_FOR_NODES, BUSYBOX_IMAGE, MAX_NODES, PAUSE_IMAGE, TOOL_DIR, Addresses, Folders
 
 FORWARDER = "forwarder"
+POLICY_CONTROLLER = "network-policies"
 DEVICES = Path("/sys/class/net")
 # The script that runs as a node's PID 1. Its arguments are the host name and the node's directory.
 _INIT_SCRIPT = """
@@ -62,11 +64,11 @@ class Node:
 
     @property
     def components(self) -> tuple[str, ...]:
-        """The names under which the node's containerd, kubelet and kube-proxy processes are recorded and logged."""
-        return tuple(f"{self.name}-{part}" for part in ("containerd", "kubelet", "kube-proxy"))
+        """The names under which the node's processes are recorded and logged."""
+        return tuple(f"{self.name}-{part}" for part in ("containerd", "kubelet", "kube-proxy", POLICY_CONTROLLER))
 
     def alive(self) -> bool:
-        """Return whether the node's init process, containerd, kubelet and kube-proxy are all running."""
+        """Return whether the node's init process and all its components are running."""
         return all(self.machine.processes.alive(name) for name in (self.name, *self.components))
 
     def nsenter_prefix(self) -> list[str]:
@@ -263,9 +265,17 @@ def start_forwarder(machine: Machine) -> None:
     """Start a TCP forwarder on the bridge, so that nodes can reach the API server, which listens only on loopback."""
     ensure_bridge(machine.addresses)
     if not machine.processes.alive(FORWARDER):
-        port, host = machine.addresses.ports["api"], machine.addresses.host_ip
-        listen = f"TCP-LISTEN:{port},bind={host},fork,reuseaddr,nodelay"
-        machine.processes.spawn(FORWARDER, ["socat", listen, f"TCP:127.0.0.1:{port},nodelay"])
+        host = machine.addresses.host_ip
+        try:
+            socket.create_server((host, API_PORT_FOR_NODES)).close()
+        except OSError as error:
+            raise ClusterError(
+                f"cannot listen on {host}:{API_PORT_FOR_NODES}: {error.strerror}. Stop the program that uses this port,"
+                " which may be another Kubernetes"
+            ) from error
+        listen = f"TCP-LISTEN:{API_PORT_FOR_NODES},bind={host},fork,reuseaddr,nodelay"
+        target = f"TCP:127.0.0.1:{machine.addresses.ports['api']},nodelay"
+        machine.processes.spawn(FORWARDER, ["socat", listen, target])
 
 
 def remove_bridge(machine: Machine) -> None:

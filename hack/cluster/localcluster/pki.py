@@ -38,7 +38,7 @@ def create(folders: Folders, addresses: Addresses) -> None:
     for name in ("controller-manager", "scheduler"):
         _write_kubeconfig(folders, pki / f"{name}.kubeconfig", name, addresses.server)
     _write_kubeconfig(folders, pki / "proxy.kubeconfig", "proxy", addresses.server_for_nodes)
-    _write_kubeconfig(folders, pki / "dns.kubeconfig", "admin", addresses.server_for_nodes)
+    _write_kubeconfig(folders, pki / "add-ons.kubeconfig", "admin", addresses.server_for_nodes)
     _write_kubeconfig(folders, folders.kubeconfig, "admin", addresses.server)
 
 

@@ -10,6 +10,8 @@ from .commands import ClusterError
 
 DEFAULT_NAME = "agent-world"
 MAX_NODES = 9
+# Nodes and pods reach the API server on its usual port, which the chart's NetworkPolicies allow by default.
+API_PORT_FOR_NODES = 6443
 TOOL_DIR = Path(__file__).resolve().parent.parent
 REPOSITORY = TOOL_DIR.parent.parent
 
@@ -147,7 +149,7 @@ class Addresses:
     @property
     def server_for_nodes(self) -> str:
         """The URL of the API server for nodes, which reach it through a TCP forwarder on the bridge."""
-        return f"https://{self.host_ip}:{self.ports['api']}"
+        return f"https://{self.host_ip}:{API_PORT_FOR_NODES}"
 
 
 def folders(name: str) -> Folders:

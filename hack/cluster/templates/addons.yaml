@@ -1,9 +1,17 @@
-# The objects of the add-ons: a role binding for kube-proxy, the DNS Service, and the default StorageClass.
+# The objects of the add-ons: a role binding for kube-proxy, two Services, and the default StorageClass.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: node-proxier}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: system:node-proxier}
 subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: system:kube-proxy}]
+---
+# The Service `kubernetes` leads to the forwarder on the bridge.
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: kubernetes, namespace: default, labels: {kubernetes.io/service-name: kubernetes}}
+addressType: IPv4
+ports: [{name: https, port: $api_port, protocol: TCP}]
+endpoints: [{addresses: ["$host_ip"], conditions: {ready: true}}]
 ---
 apiVersion: v1
 kind: Service
