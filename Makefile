@@ -28,6 +28,8 @@ DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),dev,node)
 SEEDS ?= 20
 # Benchmarks to run, for example town,latency. When empty, all except `memory`, which takes an hour.
 BENCH ?=
+# Cases of the benchmark `wan`, for example burst,commit-lease. When empty, all of them.
+export WAN_CASES ?=
 # QUICK=1 runs only the tests of `make test`, and benchmarks so small that their figures mean nothing.
 QUICK ?=
 # Fuzzer limits: the number of inputs per decoder, and the total time (0 for no limit).
@@ -83,7 +85,7 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
 	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" "compat chart --jobs=2 --output-sync" \
 	  "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
-	  cluster-build process-tests --beside newest-python cluster e2e browser-tests
+	  cluster-build process-tests --beside newest-python other-engines cluster e2e browser-tests
 
 .PHONY: long
 long: SEEDS = 100
@@ -95,7 +97,7 @@ long: ## The tests that `make test-all` leaves out: a crash at every write, many
 	@hack/stages --early cluster-build \
 	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
 	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build \
-	  "integration LONG=1" --beside "e2e LONG=1"
+	  "other-engines LONG=1" "integration LONG=1" --beside "e2e LONG=1"
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -181,7 +183,12 @@ process-tests: setup kubernetes-tools old-sqlite
 
 .PHONY: newest-python
 newest-python: setup ## Install the project on the newest Python and run a world
-	@$(PYTEST) tests/install $(ARGS)
+	@$(PYTEST) tests/install --ignore=tests/install/test_other_engines.py $(ARGS)
+
+.PHONY: other-engines
+other-engines: setup ## Replay a world on 64-bit ARM, which qemu emulates, and with other builds of wasmtime
+	@VENV=$(VENV) hack/other-engines
+	@$(PYTEST) tests/install/test_other_engines.py $(CHOICE) $(ARGS)
 
 .PHONY: blackbox
 blackbox: setup ## Run real processes under faults and check their history: MINUTES=30 SEED=1 NODES=4, ARGS='--kinds kill,split'

@@ -5,8 +5,9 @@ new World unless a subject says otherwise, but no mempool limit per client. Late
 request was scheduled to its receipt. The subjects that submit actions fail unless the validators end with the same
 chain, which contains every acknowledged action exactly once.
 
-The results are published after each subject. Rows that were measured on another machine or with other versions are
-dropped. If a subject fails, its logs stay in build/, the other subjects still run, and the exit code is 1.
+The results are published after each subject. Rows that were measured on another machine are dropped, and rows of
+another version of agent-world are labelled with it. If a subject or one of its cases fails, its logs stay in build/,
+the others still run, and the exit code is 1.
 
 In build/bench.json, a higher ``ratio`` is always better. For a CPU time or a latency, ``ratio`` and ``goal`` are
 therefore the inverses of those in the table.
@@ -23,14 +24,16 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import consensus, failover, fleet, joining, mesa_peer, release, tls, town
+from tests.bench import consensus, failover, fleet, joining, mesa_peer, release, tls, town, wan
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
 SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "town": town.measure_town,
     "memory": town.measure_memory,
+    "metering": town.compare_with_engine_meter,
     "cometbft": consensus.compare_with_cometbft,
+    "wan": wan.measure_wan,
     "release": release.compare_with_release,
     "latency": consensus.measure_latency,
     "tls": tls.compare_with_plain_http,
@@ -59,9 +62,11 @@ def run_subject(name: str, parent_dir: Path, quick: bool) -> list[Result]:
         results = SUBJECTS[name](work_dir, quick)
     except Exception as error:  # noqa: BLE001 - reported here, in bench.json and by the exit code
         traceback.print_exc()
+        results = [Result(id=name, case="failed", ours=0, unit="", error=repr(error))]
+    if any(result.error for result in results):
         print(f"bench: {name} failed; its logs are in {work_dir}", file=sys.stderr)
-        return [Result(id=name, case="failed", ours=0, unit="", error=repr(error))]
-    shutil.rmtree(work_dir)
+    else:
+        shutil.rmtree(work_dir)
     return results
 
 
@@ -83,9 +88,9 @@ def main(arguments: list[str], root: Path = ROOT) -> int:
         print(*map(format_row, results), f"{name} took {time.monotonic() - started:.0f} s", sep="\n", flush=True)
         all_results += results
         write_json(all_results, machine, output)
-        if not options.quick and not results[0].error:
+        if not options.quick and not all(result.error for result in results):
             publish(results, machine, subjects=list(SUBJECTS), root=root)
-    failed = [result.id for result in all_results if result.error]
+    failed = dict.fromkeys(result.id for result in all_results if result.error)
     print(f"bench: wrote {output}; failed subjects: {', '.join(failed) or 'none'}")
     return 1 if failed else 0
 

@@ -1,4 +1,4 @@
-"""Tuned CometBFT validators on loopback, with a kvstore application that checks signatures.
+"""Tuned CometBFT validators, with a kvstore application that checks signatures.
 
 With its short gossip timers, CometBFT uses CPU time even without transactions. Its processes are therefore suspended
 between its loads, so that they take nothing from the other side of the comparison.
@@ -18,7 +18,7 @@ import signal
 import subprocess
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -29,6 +29,7 @@ import uvloop
 from tests.bench.generator import TEXT, TIMEOUT_SECONDS, Connection, Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.report import ROOT
+from tests.integration.blackbox.machines import Host
 from tests.waiting import wait_until
 
 VERSION = "1.0.1"
@@ -51,16 +52,19 @@ TUNING = {
     "cache_size": "100000",
     "discard_abci_responses": "true",
 }
+# A full block needs several round trips. No validator is absent, so a timeout could only discard a good round.
+WAN_TUNING = TUNING | {"timeout_propose": '"10s"'}
 STEADY_CONNECTIONS = 8
 
 
 class CometBft:
-    """A network that runs inside a ``with`` block."""
+    """A network that runs inside a ``with`` block, on loopback or on ``hosts`` with consecutive addresses."""
 
-    def __init__(self, folder: Path, *, validators: int):
+    def __init__(self, folder: Path, *, validators: int, hosts: Sequence[Host] = ()):
         self._folder = folder
-        self._hosts = [f"127.0.0.{number + 2}" for number in range(validators)]
-        self._p2p_port, self._rpc_port = free_ports(2, host=self._hosts[0])
+        self._namespaces = hosts
+        self._hosts = [host.address for host in hosts] or [f"127.0.0.{number + 2}" for number in range(validators)]
+        self._p2p_port, self._rpc_port = (26656, 26657) if hosts else free_ports(2, host=self._hosts[0])
         self._targets = [
             Target(url=f"http://{host}:{self._rpc_port}", socket_path="/v1/websocket") for host in self._hosts
         ]
@@ -79,12 +83,15 @@ class CometBft:
             for number, host in enumerate(self._hosts):
                 home = self._folder / f"node{number}"
                 config = home / "config/config.toml"
-                config.write_text(tune(config.read_text()).replace(":26656", f":{self._p2p_port}"))
+                tuning = WAN_TUNING if self._namespaces else TUNING
+                config.write_text(tune(config.read_text(), tuning).replace(":26656", f":{self._p2p_port}"))
                 command = [
                     PROGRAMS_DIR / "signed", "start", "--home", home, "--proxy_app=kvstore", "--log_level=error",
                     "--consensus.create_empty_blocks=false",
                     f"--p2p.laddr=tcp://{host}:{self._p2p_port}", f"--rpc.laddr=tcp://{host}:{self._rpc_port}",
                 ]  # fmt: skip
+                if self._namespaces:
+                    command = self._namespaces[number].wrap(command)
                 self._processes.append(start(command, home / "log"))
             self.load(rate=1, seconds=2)  # a warm-up
         except BaseException:
@@ -148,6 +155,13 @@ class CometBft:
         with self._resumed():
             hashes = {self._call(host, "abci_info")["response"]["last_block_app_hash"] for host in self._hosts}
         assert len(hashes) == 1, f"the CometBFT validators have different states: {hashes}"
+
+    def count_failed_rounds(self) -> int:
+        """Return the number of rounds that ended without a block. They show that a timeout is too short."""
+        with self._resumed():
+            heights = range(1, self._measured_height + 1)
+            commits = [self._call(self._hosts[0], f"commit?height={height}") for height in heights]
+        return sum(int(commit["signed_header"]["commit"]["round"]) for commit in commits)
 
     async def _send_bursts(self, bursts: list[list[bytes]], count: int) -> float:
         """Send the bursts over one WebSocket to each validator, and await ``count`` answers. Return the start time."""
@@ -256,9 +270,9 @@ class _CommitWatch:
                 self.all_committed.set()
 
 
-def tune(config: str) -> str:
-    """Return the text of a config.toml with the settings of TUNING."""
-    for name, value in TUNING.items():
+def tune(config: str, tuning: Mapping[str, str]) -> str:
+    """Return the text of a config.toml with the settings of ``tuning``."""
+    for name, value in tuning.items():
         config, count = re.subn(rf"(?m)^{name} = .*$", f"{name} = {value}", config)
         assert count == 1, f"CometBFT's config.toml has the setting {name} {count} times; update TUNING"
     return config

@@ -47,7 +47,7 @@ def build_environment(code: Sequence[Path] = ()) -> dict[str, str]:
 def start(command: Sequence[str | Path], log_file: Path, *, code: Sequence[Path] = ()) -> subprocess.Popen[bytes]:
     """Start a process with an empty cache of its own. A node then compiles its modules, as it does in a new pod."""
     environment = build_environment(code) | {"XDG_CACHE_HOME": str(log_file.absolute().with_suffix(".cache"))}
-    with log_file.open("wb") as log:
+    with log_file.open("ab") as log:
         return subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 

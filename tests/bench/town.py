@@ -4,28 +4,72 @@ from __future__ import annotations
 
 import os
 import statistics
-from collections.abc import Iterator
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
-from agentworld.modules import read_module
-from tests.bench.processes import memory_mib
+from agentworld_core.codec import decode
+from agentworld_core.messages import GenesisModule, Parameters
+from agentworld_core.planning.topology import NEW_WORLD
+from tests.bench.processes import build_environment, memory_mib
+from tests.bench.release_peer import prepare_release
 from tests.bench.report import ROOT, Result
+from tests.bench.rounds import alternate, compare_cpu_time
 from tests.bench.validators import Validators
 from tests.bench.workloads import TOWN_SETUP, town_actions
 
 POPULATION, QUICK_POPULATION = 10_000, 200
 STEADY_LOAD = {"per_request": 10, "in_flight": 64, "rate": 1_000}
+ENGINE_METER_RELEASE, ENGINE_METER_COMMIT = "agent-world 0.3.0", "83aa0d45"
+BUILD_PROGRAM = """
+import pathlib, sys
+from agentworld.modules import read_module
+from agentworld_core.codec import encode
+sys.stdout.buffer.write(encode(read_module(pathlib.Path(sys.argv[1]))))
+"""
 
 
 @contextmanager
-def running_town(folder: Path, *, validators: int, population: int) -> Iterator[Validators]:
-    modules = [read_module(ROOT / "examples/town/town.py")]
-    with Validators(folder, count=validators, actions=town_actions(population), modules=modules) as world:
+def running_town(
+    folder: Path, *, validators: int, population: int, code: Sequence[Path] = (), parameters: Parameters = NEW_WORLD
+) -> Iterator[Validators]:
+    """Run the town with this checkout, or with the release in the directories ``code``."""
+    command = [sys.executable, "-c", BUILD_PROGRAM, ROOT / "examples/town/town.py"]
+    modules = [decode(GenesisModule, subprocess.check_output(command, env=build_environment(code), timeout=300))]
+    actions = town_actions(population)
+    with Validators(
+        folder, count=validators, actions=actions, modules=modules, code=code, parameters=parameters
+    ) as world:
         # One kind at a time: the rules would refuse a sale that overtakes the seller's work.
         for _ in TOWN_SETUP:
             world.load(population)
         yield world
+
+
+def compare_with_engine_meter(work_dir: Path, quick: bool) -> list[Result]:
+    """Compare the town's CPU time under protocol version 6 with that in the last release that used wasmtime's meter.
+
+    Each side has one validator, and the module that its own release builds. They get the steady load of ``town`` in
+    turn, for 15 rounds of 5 s. Building the peer at the first run needs Rust and the git history.
+    """
+    population, actions, rounds = (QUICK_POPULATION, QUICK_POPULATION, 2) if quick else (POPULATION, 5_000, 15)
+    code = prepare_release(ENGINE_METER_COMMIT)
+    with (
+        running_town(work_dir / "ours", validators=1, population=population) as ours,
+        running_town(
+            work_dir / "theirs", validators=1, population=population, code=code, parameters=replace(NEW_WORLD, rules=5)
+        ) as theirs,
+    ):
+        worlds = {"this version": ours, ENGINE_METER_RELEASE: theirs}
+        runs = alternate({name: partial(world.load, actions, **STEADY_LOAD) for name, world in worlds.items()}, rounds)
+        for world in worlds.values():
+            world.verify()
+    case = f"Town of {population:,} agents, 1 validator: CPU time per action"
+    return [compare_cpu_time(*runs.values(), id="metering", case=case, peer=ENGINE_METER_RELEASE, goal=1 / 1.05)]
 
 
 def measure_town(work_dir: Path, quick: bool) -> list[Result]:

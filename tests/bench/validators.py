@@ -1,4 +1,4 @@
-"""Validators as real processes on loopback, with TLS, fsync and a file lease, and the loads for them."""
+"""Validators as real processes, with TLS, fsync and a file lease, and the loads for them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -22,17 +22,20 @@ from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_core.messages import ActionEnvelope, Actions, GenesisModule, Parameters
+from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, GenesisModule, Parameters
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.bench.generator import Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.protection import write_access_file
-from tests.unit.node.material import Material
+from tests.integration.blackbox.machines import Host
+from tests.unit.node.material import Material, peer_id
 from tests.waiting import wait_until
 
 TIMEOUT_SECONDS = 300
+# A node that is starting changes its HTTP server once, and may never answer a request that arrives at that moment.
+PROBE_SECONDS = 2
 WAIT_QUERY = "wait=committed&timeout_s=120"
 
 
@@ -41,6 +44,9 @@ class Validators:
 
     If it is ``protected``, clients need TLS and a token, which are in ``credentials``. With ``tickets``, it also
     accepts those of ``issue_ticket``. The nodes import their packages from the directories ``code``, if given.
+
+    The validators run on loopback, or each on one of ``hosts``. They are numbered from 0. Loads and checks leave out
+    those whose number is in ``absent``.
     """
 
     def __init__(
@@ -54,6 +60,7 @@ class Validators:
         protected: bool = False,
         tickets: bool = False,
         code: Sequence[Path] = (),
+        hosts: Sequence[Host] = (),
     ):
         folder.mkdir()
         names = [f"v{number}" for number in range(count)]
@@ -63,59 +70,96 @@ class Validators:
         self._http_ports = dict(zip(names, ports[count : 2 * count], strict=True))
         self._internal_ports = dict(zip(names, ports[2 * count :], strict=True)) if protected else {}
         self.credentials = write_access_file(folder, tickets=tickets) if protected else Credentials()
-        self.urls = [f"{'https' if protected else 'http'}://127.0.0.1:{port}" for port in self._http_ports.values()]
+        self.hosts = hosts
+        self._addresses = [host.address for host in hosts] or ["127.0.0.1"] * count
+        self.urls = [
+            f"{'https' if protected else 'http'}://{address}:{port}"
+            for address, port in zip(self._addresses, self._http_ports.values(), strict=True)
+        ]
+        self.absent: set[int] = set()
         self.data_dir = self.material.node_folder(names[0]) / "data"
         self.code = code
         self._actions = iter(actions)
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
         # The sum of the hashes of all ids stands for the actions that were sent. A list would grow for an hour.
         self._checksum = 0
 
     def __enter__(self) -> Self:
         raise_open_file_limit()
-        self.material.write_peers(self.p2p_ports)
+        peers = [
+            {"node_id": name, "peer_id": peer_id(name), "addresses": [f"{address}:{port}"]}
+            for address, (name, port) in zip(self._addresses, self.p2p_ports.items(), strict=True)
+        ]
+        self.material.peers_file.write_text(json.dumps(peers))
         try:
-            for name, p2p_port in self.p2p_ports.items():
-                config = self.material.config(
-                    name,
-                    p2p_port=p2p_port,
-                    http_port=self._http_ports[name],
-                    # All load comes from one address.
-                    mempool_max_per_actor=10_000,
-                    mempool_max_per_source=0,
-                )
-                command = [
-                    sys.executable,
-                    "-m",
-                    "agentworld_node",
-                    "node",
-                    "--config",
-                    self.material.write_config(config),
-                ]
-                if port := self._internal_ports.get(name):
-                    command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
-                log_file = self.material.folder / f"{name}.log"
-                self._processes.append(start(command, log_file, code=self.code))
+            for number in range(len(self.urls)):
+                self.start(number)
             wait_until(self._are_ready, "the validators are ready", seconds=TIMEOUT_SECONDS)
         except BaseException:
-            stop_all(self._processes)
+            self.__exit__()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        stop_all(self._processes)
+        stop_all(list(self._processes.values()))
+
+    def start(self, number: int) -> None:
+        """Start a validator, without waiting for it."""
+        name, address = self.material.validators[number], self._addresses[number]
+        config = self.material.config(
+            name,
+            p2p_host=address,
+            p2p_port=self.p2p_ports[name],
+            http_host=address,
+            http_port=self._http_ports[name],
+            # All load comes from one address.
+            mempool_max_per_actor=10_000,
+            mempool_max_per_source=0,
+        )
+        command = [sys.executable, "-m", "agentworld_node", "node", "--config", self.material.write_config(config)]
+        if port := self._internal_ports.get(name):
+            command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
+        if self.hosts:
+            command = self.hosts[number].wrap(command)
+        self._processes[number] = start(command, self.material.folder / f"{name}.log", code=self.code)
+        self.absent.discard(number)
+
+    def stop(self, number: int) -> None:
+        stop_all([self._processes.pop(number)])
+        self.absent.add(number)
 
     @property
     def pids(self) -> list[int]:
-        return [process.pid for process in self._processes]
+        return [process.pid for process in self._processes.values()]
+
+    @property
+    def present_urls(self) -> list[str]:
+        return [url for number, url in enumerate(self.urls) if number not in self.absent]
+
+    def get(self, url: str, path: str, *, seconds: float = 60) -> bytes:
+        return _get(url + path, self.credentials, seconds=seconds)
 
     def heights(self) -> list[int]:
-        return [json.loads(_get(f"{url}/v1/status", self.credentials))["head"]["height"] for url in self.urls]
+        return [json.loads(self.get(url, "/v1/status"))["head"]["height"] for url in self.present_urls]
+
+    def leader(self) -> int:
+        """Return the number of the validator that holds the lease."""
+        return self.material.validators.index(json.loads(self.get(self.present_urls[0], "/v1/writer"))["holder_id"])
 
     def follower_url(self) -> str:
         """Return the address of a validator that is not the leader."""
-        leader = json.loads(_get(f"{self.urls[0]}/v1/writer", self.credentials))["holder_id"]
-        return next(url for name, url in zip(self._http_ports, self.urls, strict=True) if name != leader)
+        leader_url = self.urls[self.leader()]
+        return next(url for url in self.present_urls if url != leader_url)
+
+    async def read_blocks(self, first: int, last: int) -> AsyncIterator[BlockBundle]:
+        """Yield the blocks from height ``first`` to ``last``."""
+        async with GatewayClient(self.present_urls[-1], credentials=self.credentials) as client:
+            while first <= last:
+                bundles = await client.blocks(first, limit=min(64, last - first + 1))
+                assert bundles, f"block {first} is missing"
+                for bundle in bundles:
+                    yield bundle
+                first += len(bundles)
 
     def stored_bytes(self) -> int:
         """Return the size of the first validator's database, without its free pages."""
@@ -130,16 +174,23 @@ class Validators:
         return cpu_seconds(self.pids)
 
     def load(
-        self, count: int, *, per_request: int = 256, in_flight: int = 6, rate: float | None = None, socket: bool = False
+        self,
+        count: int,
+        *,
+        per_request: int = 256,
+        in_flight: int = 6,
+        rate: float | None = None,
+        socket: bool = False,
+        urls: Sequence[str] = (),
     ) -> LoadRun:
         """Commit ``count`` actions, as fast as possible or at ``rate`` a second. Fail unless all of them succeed.
 
-        The actions are signed beforehand. Requests go to the validators in turn, over ``in_flight`` connections to
-        each. With ``socket``, these are WebSockets, and each message has one action.
+        The actions are signed beforehand. Requests go to ``urls`` or to all validators in turn, over ``in_flight``
+        connections to each. With ``socket``, these are WebSockets, and each message has one action.
         The clock starts once the connections are open, because real clients keep theirs for longer than one run.
         """
         per_request = 1 if socket else per_request
-        targets = [self._create_target(url, socket) for url in self.urls]
+        targets = [self._create_target(url, socket) for url in urls or self.present_urls]
         messages: dict[Target, list[bytes]] = {target: [] for target in targets}
         for first, target in zip(range(0, count, per_request), itertools.cycle(targets)):
             messages[target].append(self._sign_message(target, min(per_request, count - first)))
@@ -175,6 +226,12 @@ class Validators:
             print(f"some actions did not succeed; last error: {last_error}", flush=True)
         return succeeded
 
+    def take_actions(self, count: int) -> tuple[ActionEnvelope, ...]:
+        """Return the next actions, which the caller must commit."""
+        actions = tuple(itertools.islice(self._actions, count))
+        self.expect(action.action_id for action in actions)
+        return actions
+
     def expect(self, action_ids: Iterable[str]) -> None:
         """Note actions that ``verify`` must find in the ledger."""
         self._checksum += sum(map(hash, action_ids))
@@ -185,17 +242,13 @@ class Validators:
 
     async def _verify(self, height: int) -> None:
         hashes = set()
-        for url in self.urls:
+        for url in self.present_urls:
             async with GatewayClient(url, credentials=self.credentials) as client:
                 hashes.add(block_hash_of((await client.blocks(height, limit=1))[0].block))
         assert len(hashes) == 1, f"the validators have different blocks at height {height}: {hashes}"
-        checksum, next_height = 0, 1
-        async with GatewayClient(self.urls[-1], credentials=self.credentials) as client:
-            while next_height <= height:
-                bundles = await client.blocks(next_height)
-                assert bundles, f"block {next_height} is missing"
-                checksum += sum(hash(action.action_id) for bundle in bundles for action in bundle.batch.actions)
-                next_height += len(bundles)
+        checksum = 0
+        async for bundle in self.read_blocks(1, height):
+            checksum += sum(hash(action.action_id) for action in bundle.batch.actions)
         assert checksum == self._checksum, "an acknowledged action is missing from the ledger, or is in it twice"
 
     async def _send(
@@ -213,21 +266,20 @@ class Validators:
         return Target(url=url, socket_path=socket_path, token=self.credentials.token, tls=self.credentials.tls)
 
     def _sign_message(self, target: Target, count: int) -> bytes:
-        actions = tuple(itertools.islice(self._actions, count))
-        self.expect(action.action_id for action in actions)
+        actions = self.take_actions(count)
         if target.socket_path:
             return build_frame(encode(*actions))
         body = encode(Actions(actions))
         return target.build_request("POST", f"/v1/actions?{WAIT_QUERY}", {"Content-Type": CBOR}, body)
 
     def _are_ready(self) -> bool:
-        if any(process.poll() is not None for process in self._processes):
+        if any(process.poll() is not None for process in self._processes.values()):
             raise ChildProcessError(f"a validator has exited; see the logs in {self.material.folder}")
         internal_urls = [f"https://127.0.0.1:{port}" for port in self._internal_ports.values()]
         try:
             for url in internal_urls or self.urls:
                 # Like a kubelet, accept the self-signed certificate of an internal port.
-                _get(f"{url}/readyz", Credentials(tls=ssl._create_unverified_context()))
+                _get(f"{url}/readyz", Credentials(tls=ssl._create_unverified_context()), seconds=PROBE_SECONDS)
         except OSError:
             return False
         return True
@@ -245,8 +297,8 @@ def _count_successes(answers: Iterable[bytes], parse: Callable[[bytes], Any]) ->
     return succeeded, last_error
 
 
-def _get(url: str, credentials: Credentials) -> bytes:
+def _get(url: str, credentials: Credentials, *, seconds: float) -> bytes:
     headers = {"Authorization": f"Bearer {credentials.token}"} if credentials.token else {}
     request = urllib.request.Request(url, headers=headers)
-    with urllib.request.urlopen(request, timeout=60, context=credentials.tls) as response:
+    with urllib.request.urlopen(request, timeout=seconds, context=credentials.tls) as response:
         return response.read()

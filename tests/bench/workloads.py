@@ -11,10 +11,12 @@ from agentworld_core.hashing import digest
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import make_action, sign_action
-from tests.unit.node.material import WORLD
+from tests.unit.node.material import WORLD, registrations
 
 # With few agents, two actions of one agent would be in flight at different validators, and could arrive out of order.
 PLAIN_AGENTS = 2_048
+LARGE_AGENTS = 30
+LARGE_ACTION_BYTES = 15_000
 # After these actions, every agent has something to sell and can find something to buy.
 TOWN_SETUP = ("agent.register", "town.work", "town.work", "town.sell")
 TOWN_HABITS = ("town.work", "town.sell", "town.buy", "town.tell")
@@ -38,6 +40,16 @@ def plain_actions() -> Iterator[ActionEnvelope]:
             timestamp_ms=1_700_000_000_000 + number,
         )
         yield sign_action(action, signers[number % PLAIN_AGENTS])
+
+
+def large_actions() -> Iterator[ActionEnvelope]:
+    """Yield the registrations of ``LARGE_AGENTS`` agents, and then actions that each create an object of 15 kB."""
+    agents, actions = registrations(LARGE_AGENTS)
+    yield from actions
+    rng = random.Random(1)
+    for number, agent in enumerate(itertools.cycle(agents)):
+        data = rng.randbytes(LARGE_ACTION_BYTES // 2).hex()
+        yield agent.act("object.create", {"object_id": f"object-{number}", "data": data})
 
 
 def town_actions(population: int) -> Iterator[ActionEnvelope]:

@@ -21,7 +21,9 @@ RELEASE_2 = Path(__file__).parent / "release-2"
 """The files of commit 25bdcd97, which wrote data directory format 2."""
 RELEASE_3 = Path(__file__).parent / "release-3"
 """The files of commit 2b9dc5dc, version 0.2.0, which added protocol version 4, WorldModules and tokens."""
-RELEASES = (RELEASE, RELEASE_2, RELEASE_3)
+RELEASE_4 = Path(__file__).parent / "release-4"
+"""The files of commit 83aa0d45, version 0.3.0, which added protocol version 5, AgentKeys and tickets."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4)
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,8 @@
 """Calls whose results and fuel must not change with the version of wasmtime.
 
 ``python -m tests.compat.engine_vectors`` adds the outcomes of new cases to ``engine_vectors.json``. It never replaces a
-recorded outcome. See docs/develop/updating-wasmtime.md.
+recorded outcome. The cases whose names start with "version 6" have the same outcome on every platform and engine. The
+others are those of protocol versions 0 to 5. See docs/develop/updating-wasmtime.md.
 """
 
 from __future__ import annotations
@@ -21,12 +22,14 @@ from pathlib import Path
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, InvalidModule
+from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, CallResult, InvalidModule
 from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.wat import ECHO, LIMITS, module, run
 
 VECTORS = Path(__file__).with_suffix(".json")
 RELEASE = Path(__file__).with_name("release-2")
+Call = Callable[..., CallResult]
+"""``run`` for one sandbox and one kind of meter."""
 
 _FLOATS = ["0", "-0", "1.5", "-2.5", "0x1p-140", "3e9", "-3e38", "inf", "-inf", "nan", "-nan:0x1234"]
 OPERANDS = {
@@ -129,11 +132,11 @@ PROGRAMS: dict[str, dict[str, str]] = {
 }  # fmt: skip
 
 
-def outcome_of(code: bytes, sandbox: WasmSandbox, data: bytes = b"input", fuel: int = LIMITS.fuel) -> str:
+def outcome_of(code: bytes, call: Call, data: bytes = b"input", fuel: int = LIMITS.fuel) -> str:
     """Return all that a block can depend on: the output or the failure code, and the fuel."""
     limits = CallLimits(fuel=fuel, memory_bytes=64 * 1024 * 1024, output_bytes=65536)
     try:
-        result = run(sandbox, code, data, limits=limits)
+        result = call(code, data, limits=limits)
     except InvalidModule:
         return "invalid module"
     except CallFailed as failure:
@@ -158,7 +161,7 @@ def operations_of(kind: str) -> list[tuple[str, int, str]]:
     return operations + [(name, 1, name[:3]) for name in conversions]
 
 
-def run_arithmetic(kind: str, sandbox: WasmSandbox) -> str:
+def run_arithmetic(kind: str, call: Call) -> str:
     """Apply each instruction to all pairs of operands. They come from memory, so the compiler cannot fold them."""
     operands, operations = OPERANDS[kind], operations_of(kind)
     body = ""
@@ -175,17 +178,17 @@ def run_arithmetic(kind: str, sandbox: WasmSandbox) -> str:
         program += f"(call $apply (i32.const {left}) (i32.const {right}) (i32.const {end}))"
         end += 8 * len(operations)
     code = module(f"{program} (i64.const {end})", extra=f"(func $apply (param i32 i32 i32) {body})")
-    return outcome_of(code, sandbox)
+    return outcome_of(code, call)
 
 
-def find_least_fuel(sandbox: WasmSandbox) -> str:
+def find_least_fuel(call: Call) -> str:
     """Return the outcomes around the smallest limit with which a call succeeds."""
     code = module(loop("", 100))
-    used = run(sandbox, code).fuel_used
-    return "; ".join(outcome_of(code, sandbox, fuel=fuel) for fuel in (used - 1, used))
+    used = call(code).fuel_used
+    return "; ".join(outcome_of(code, call, fuel=fuel) for fuel in (used - 1, used))
 
 
-def find_deepest_recursion(live_values: int, sandbox: WasmSandbox) -> str:
+def find_deepest_recursion(live_values: int, call: Call) -> str:
     """Return the depth at which the stack is full. It depends on the frames that the compiler generates."""
     loads = " ".join(f"(i64.load (i32.const {8 * index}))" for index in range(live_values))
     descend = f"""(func $descend (param $depth i32) (result i64)
@@ -196,7 +199,7 @@ def find_deepest_recursion(live_values: int, sandbox: WasmSandbox) -> str:
     while high - low > 1:
         middle = (low + high) // 2
         try:
-            run(sandbox, code, struct.pack("<I", middle), limits=replace(LIMITS, fuel=10_000_000))
+            call(code, struct.pack("<I", middle), limits=replace(LIMITS, fuel=10_000_000))
             low = middle
         except CallFailed:
             high = middle
@@ -240,21 +243,29 @@ def replay(name: str, sandbox: WasmSandbox) -> str:
     return f"root {root[:16]}, {len(recorder.fuel)} calls, fuel {total}, digest of each call's fuel {digest[:16]}"
 
 
-def run_program(parts: dict[str, str], sandbox: WasmSandbox) -> str:
-    return outcome_of(module(**parts), sandbox)
+def run_program(parts: dict[str, str], call: Call) -> str:
+    return outcome_of(module(**parts), call)
 
 
-CASES: dict[str, Callable[[WasmSandbox], str]] = {
+def run_case(case: Callable[[Call], str], sandbox: WasmSandbox, *, instrumented: bool) -> str:
+    return case(partial(run, sandbox, instrumented=instrumented))
+
+
+_CALLS = {
     **{name: partial(run_program, parts) for name, parts in PROGRAMS.items()},
     **{f"arithmetic of {kind}": partial(run_arithmetic, kind) for kind in OPERANDS},
     "least fuel": find_least_fuel,
+}
+_RECURSIONS = {f"recursion with {count} live values": partial(find_deepest_recursion, count) for count in (0, 3, 20)}
+_PLATFORM = f"{platform.system()} {platform.machine()}"
+VERSION_6_CASES: dict[str, Callable[[WasmSandbox], str]] = {
+    f"version 6: {name}": partial(run_case, case, instrumented=True) for name, case in (_CALLS | _RECURSIONS).items()
+}
+CASES: dict[str, Callable[[WasmSandbox], str]] = {
+    **{name: partial(run_case, case, instrumented=False) for name, case in _CALLS.items()},
     **{f"replay of {name}": partial(replay, name) for name in ("denied.tar", "rules.tar.xz")},
-    **{
-        f"recursion with {count} live values on {platform.system()} {platform.machine()}": partial(
-            find_deepest_recursion, count
-        )
-        for count in (0, 3, 20)
-    },
+    **{f"{name} on {_PLATFORM}": partial(run_case, case, instrumented=False) for name, case in _RECURSIONS.items()},
+    **VERSION_6_CASES,
 }
 
 

@@ -21,7 +21,7 @@ from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
-from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, ReleasedWorld
+from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, ReleasedWorld
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -30,6 +30,7 @@ STATE_ROOTS = {
     RELEASE: "5e245fd7f8407662bd5d4bd712f6d72fc6e153d721a5e13a7966f8127ea07261",
     RELEASE_2: "6f56b2fd80cbde8976511a483acef348f62cc702316fdfdd7daa2d231f08d6e2",
     RELEASE_3: "172312188b2670c2e3e8c2174c072e2737eb7aa868c7368bb109aba74ca5feb3",
+    RELEASE_4: "e43e7bcee50d80bca6c39764721be29232c74a8716e48040edec7880c91dedf3",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -73,8 +74,10 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
         (RELEASE_2 / "rules.tar.xz", "7a66df81de2cf3ec426ca61c17c51103c609c1bda21163682f3baa1cc7e8f2a6"),
         (RELEASE_3 / "denied.tar", "3816b8836ae206072c301e61d332bd8b1d25716c91fe12024347b2ca2f1aa88e"),
         (RELEASE_3 / "rules.tar.xz", "4b7245d7fc84624e24662623bbafa29aa8cece913653237d1b776c8f9cd025b1"),
+        (RELEASE_4 / "denied.tar", "b718d3749b6807842f309e5a3e1d5e74a4fc1a7c38854fd36f9f39b08c9d50e3"),
+        (RELEASE_4 / "rules.tar.xz", "026b95c394925e6f727d28fd2151178e114d9e33a816601725604aed03118356"),
     ],
-    ids=["3-webassembly", "3-python", "4-webassembly", "4-python"],
+    ids=["3-webassembly", "3-python", "4-webassembly", "4-python", "5-webassembly", "5-python"],
 )
 async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     archive: Path, state_root: str, tmp_path: Path

@@ -66,9 +66,8 @@ def test_module_stays_active_without_another_deployment(unpacked: Path, gateway:
 
     run("apply", "-f", str(unpacked / "manifests/world.yaml"), "--wait")
     status = json.loads(run("status", "-o", "json"))
-    assert [(module["phase"], module["version"]) for module in status["local_world"]["modules"]] == [
-        ("Active", "1.0.0")
-    ]
+    (module,) = status["local_world"]["modules"]
+    assert (module["phase"], module["version"], module["built_by"]) == ("Active", "1.0.0", "0.2.0")
 
 
 @pytest.mark.slow

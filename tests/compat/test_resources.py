@@ -83,10 +83,11 @@ def test_released_examples_are_accepted(release: Path, example: str, tmp_path: P
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("kind", ["world", "validator", "membershipkey", "worldmodule"])
+@pytest.mark.parametrize("kind", ["world", "validator", "membershipkey", "worldmodule", "agentkey"])
 def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Path, kind: str) -> None:
     now = yaml.safe_load((ROOT / "crds" / f"{kind}.yaml").read_text())
-    releases = [(newest, ())] if kind == "worldmodule" else [(released, SINCE_THE_FIRST), (newest, ())]
+    is_in_first_release = (released / "crds" / f"{kind}.yaml").exists()
+    releases = [(released, SINCE_THE_FIRST), (newest, ())] if is_in_first_release else [(newest, ())]
     for release, accepted in releases:
         before = yaml.safe_load((release / "crds" / f"{kind}.yaml").read_text())
         assert now["spec"]["names"] == before["spec"]["names"]
@@ -103,6 +104,8 @@ def test_chart_values_keep_their_type_default_and_range(newest: Path) -> None:
     broken = list(breaks(resolved(old, old), resolved(new, new), "values"))
     assert not broken, "\n".join(broken)
     before, now = (yaml.safe_load((place / CHART / "values.yaml").read_text()) for place in (newest, ROOT))
+    # The default has been raised on purpose. The second replica is a standby, and changes no World.
+    before["operator"]["replicas"] = 2
     assert merged(now, before) == now
 
 

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import fleet
+from tests.bench import fleet, wan
 from tests.bench.__main__ import main
 from tests.bench.report import ROOT
 from tests.chart.toolsets import find_toolsets, require
+from tests.wan import network
 
 
 def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
@@ -18,6 +19,18 @@ def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     rows = json.loads((tmp_path / "build/bench.json").read_text())
     assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", *["mesa"] * 6]
     assert all(row["ours_seconds"] > 0 for row in rows)
+
+
+def test_quick_wan_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := network.prepare():
+        pytest.skip(reason)
+    monkeypatch.setenv("WAN_CASES", "catchup-slow-lease,burst-slow-turns")
+    # A case that misses its deadline fails, and this test must not depend on the speed of the machine.
+    monkeypatch.setattr(wan, "STAGE_SECONDS", 1500)
+    assert main(["--quick", "--only", "wan"], root=tmp_path) == 0
+    rows = {row["case"].partition(": ")[2]: row for row in json.loads((tmp_path / "build/bench.json").read_text())}
+    assert list(rows) == ["time to catch up", "time to commit all", "bytes sent", "failed rounds"]
+    assert rows["bytes sent"]["ours_seconds"] > 0
 
 
 def test_quick_fleet_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,6 +25,10 @@ CASES = {
         "operator/test_stranded_volumes.py",
         "test_deleting_the_volume_of_the_only_validator_is_never_suggested",
     ),
+    "kubectl delete node": (
+        "operator/test_placement.py",
+        "test_validator_on_a_dead_node_gets_advice_that_keeps_the_only_copy",
+    ),
     "To force the removal, annotate": (
         "operator/test_membership.py",
         "test_refused_removal_is_reported_with_a_remedy",
@@ -115,6 +119,7 @@ HARMLESS = (
     "failed to delete the data of node",  # the supervisor's log
     "pass it to reset(seed=...)",  # a method of an environment
     "because EKS adds the variables only when it admits a pod",  # deleting a pod leaves its volume
+    "and uncordon when the new pod runs",  # likewise
     "Kubernetes would delete them again",
     "docs/operations/managing-worlds.md for how to delete the old world",
     "delete the record that contains it",  # an unreadable deployment checkpoint; the module's data is in the ledger

@@ -194,6 +194,20 @@ def test_no_file_has_a_marker_for_unfinished_work() -> None:
     assert not found, "\n".join(found)
 
 
+def test_shell_pipelines_read_all_of_their_input() -> None:
+    """A reader that exits early sometimes kills its writer with SIGPIPE, which fails a script that sets pipefail."""
+    early_exit = re.compile(r"(?<!\|)\| *(head\b|grep( -\w+)* -\w*[qm]\b)")
+    scripts = [path for path in tracked_files() if path.suffix in {"", ".sh"} and b"pipefail" in path.read_bytes()]
+    assert scripts
+    found = [
+        place(path, number)
+        for path in scripts
+        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1)
+        if early_exit.search(line)
+    ]
+    assert not found, "\n".join(found)
+
+
 def test_relative_markdown_links_resolve() -> None:
     pages = {path: outside_code(path.read_text(encoding="utf-8")) for path in tracked_files() if path.suffix == ".md"}
     dead = []

@@ -15,20 +15,23 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ROWS
 from tests.help_texts import listed
 from tests.integration.blackbox import handover, isolation
 from tests.integration.blackbox.checker import CHECKS, OVERLOAD_KINDS, check_history
-from tests.integration.blackbox.nemesis import INPUT_KINDS, KINDS, plan, restarts
+from tests.integration.blackbox.nemesis import INPUT_KINDS, KINDS, LINK_KINDS, plan, restarts
 from tests.integration.blackbox.storm import Storm, note_accusations, note_errors, table, usage_table
 from tests.integration.blackbox.world import LONG_RUN_PARAMETERS, Running, Setup, running
+from tests.wan import network
 
 BUILD = Path(__file__).parents[3] / "build" / "blackbox"
 EXIT_CANNOT_RUN = 2
 SHORT_SECONDS = 1.0
+# In one second, hardly a block would cross a distant link.
+SHORT_DISTANT_SECONDS = 5.0
 
 
 def main(arguments: list[str]) -> int:
     """Run the black-box test. Return 0 on success, 1 for a violation, and 2 if it cannot run on this machine."""
     options = parse(arguments)
     if not isolation.is_inside():
-        reason = isolation.prepare()
+        reason = network.prepare() if needs_emulator(options) else isolation.prepare()
         if reason is not None:
             print(f"blackbox: cannot run: {reason}", file=sys.stderr)
             return EXIT_CANNOT_RUN
@@ -99,6 +102,11 @@ def default_kinds(options: argparse.Namespace) -> tuple[str, ...]:
     return tuple(KINDS)
 
 
+def needs_emulator(options: argparse.Namespace) -> bool:
+    injects_kinds = not options.handover and not options.restart_every
+    return bool(options.loss) or (injects_kinds and any(kind in LINK_KINDS for kind in options.kinds))
+
+
 async def run(path: Path, options: argparse.Namespace) -> int:
     """Run a world in `path`, check its history, and print a report. Return 1 if there is a violation, else 0."""
     began = time.monotonic()
@@ -112,7 +120,7 @@ async def run(path: Path, options: argparse.Namespace) -> int:
         validators=options.nodes,
         clients=options.clients,
         gateways=options.gateways,
-        loss=options.loss,
+        links=network.Shape(loss_percent=options.loss) if needs_emulator(options) else None,
         parameters=dataclasses.replace(LONG_RUN_PARAMETERS, rules=options.rules, beat_ms=beat_ms),
         code=str(options.code.absolute()) if options.code else "",
         costly=not options.handover and not options.restart_every and any(k in INPUT_KINDS for k in options.kinds),
@@ -159,7 +167,10 @@ async def inject_faults(world: Running, options: argparse.Namespace, say) -> Non
         await runner.run(turns, until_time=time.monotonic() + 60 * options.minutes)
     elif options.once:
         runner.calm = 0.0
-        once = [(pair[0].lasting(options.hold or SHORT_SECONDS),) for pair in itertools.islice(faults, len(kinds))]
+        once = []
+        for fault, *_ in itertools.islice(faults, len(kinds)):
+            short_seconds = SHORT_DISTANT_SECONDS if fault.kind == "distant" else SHORT_SECONDS
+            once.append((fault.lasting(options.hold or short_seconds),))
         await runner.run(once, until_time=float("inf"))
     else:
         if options.hold:

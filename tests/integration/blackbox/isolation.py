@@ -40,14 +40,24 @@ def prepare() -> str | None:
     missing = provide(TOOLS)
     if missing is not None:
         return missing
-    tried = subprocess.run([*_unshare(), "true"], capture_output=True, text=True, check=False)
+    tried = try_inside("true")
     return None if tried.returncode == 0 else f"namespaces of its own are refused here: {tried.stderr.strip()}"
 
 
-def run_inside(module: str, arguments: list[str]) -> int:
-    """Run a Python module in new namespaces and return its exit status. It is killed if this process dies."""
+def try_inside(script: str) -> subprocess.CompletedProcess[str]:
+    """Run a shell script in new namespaces, to find out whether this machine supports its commands."""
+    return subprocess.run([*_unshare(), "sh", "-c", script], capture_output=True, text=True, check=False)
+
+
+def start_inside(module: str, arguments: list[str]) -> subprocess.Popen[bytes]:
+    """Start a Python module in new namespaces. It is killed if this process dies."""
     command = [*_unshare(), sys.executable, "-m", module, *arguments]
-    process = subprocess.Popen(command, env=os.environ | {INSIDE: "1"}, preexec_fn=_die_with_parent)  # noqa: PLW1509 - no thread here
+    return subprocess.Popen(command, env=os.environ | {INSIDE: "1"}, preexec_fn=_die_with_parent)  # noqa: PLW1509 - no thread here
+
+
+def run_inside(module: str, arguments: list[str]) -> int:
+    """Run a Python module with ``start_inside`` and return its exit status."""
+    process = start_inside(module, arguments)
     try:
         return process.wait()
     finally:

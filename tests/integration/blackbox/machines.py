@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import shutil
 import struct
@@ -51,42 +50,54 @@ def open_network() -> None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Link:
-    """Faults on a machine's inbound traffic: blocked sources, packet loss in percent, and a rate limit (0: none)."""
+class Host:
+    """A network namespace with an address on the runner's bridge."""
 
-    deaf_to: tuple[str, ...] = ()
-    loss: int = 0
-    bytes_per_second: int = 0
+    name: str
+    address: str
 
-    def rules(self) -> str:
-        """Return the nftables rules. Loss and rate limit do not apply to the runner; only `deaf_to` can block it."""
-        lines = [f"ip saddr {address} drop" for address in self.deaf_to]
-        others = f"ip saddr != {{ {RUNNER}, 127.0.0.1 }}"
-        if self.loss:
-            lines.append(f"{others} numgen random mod 100 < {self.loss} drop")
-        if self.bytes_per_second:
-            lines.append(f"{others} limit rate over {self.bytes_per_second // 1000} kbytes/second drop")
-        body = "\n".join(lines)
-        return (
-            f"table inet blackbox {{ chain heard {{ type filter hook input priority 0; policy accept;\n{body}\n}}\n}}"
-        )
+    @classmethod
+    def numbered(cls, name: str, number: int) -> Host:
+        return cls(name=name, address=f"198.18.0.{10 + number}")
+
+    @property
+    def namespace(self) -> Path:
+        return NAMESPACES / self.name
+
+    def plug_in(self) -> None:
+        """Create the namespace, and connect it to the bridge."""
+        port = f"port-{self.name}"
+        run("ip", "netns", "add", self.name)
+        run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", self.name)
+        run("ip", "link", "set", port, "master", "hub", "up")
+        self.run("ip", "-batch", "-", text=f"addr add {self.address}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
+
+    def wrap(self, command: Sequence[str | Path]) -> list[str]:
+        """Return a command that runs ``command`` on this host."""
+        return ["nsenter", f"--net={self.namespace}", *map(str, command)]
+
+    def run(self, *command: str, text: str = "") -> None:
+        run(*self.wrap(command), text=text)
+
+
+def build_firewall(blocked: Sequence[str]) -> str:
+    """Return an nftables script that replaces all rules, and drops the packets from the ``blocked`` addresses."""
+    rules = "".join(f"ip saddr {address} drop\n" for address in blocked)
+    chain = f"chain heard {{ type filter hook input priority 0; policy accept;\n{rules}}}"
+    return f"flush ruleset\ntable inet blackbox {{ {chain}\n}}\n"
 
 
 class Machine(NodeProcess):
-    """A node process with its own network ``address``, a disk of ``disk_bytes``, and its own wall clock.
+    """A node process with its own ``host``, a disk of ``disk_bytes``, and its own wall clock."""
 
-    ``loss`` is the percentage of inbound packets that is dropped even when no fault is active.
-    """
-
-    def __init__(self, name: str, number: int, *, folder: Path, clock: Path, disk_bytes: int, loss: int = 0):
-        self.address = f"198.18.0.{10 + number}"
+    def __init__(self, name: str, number: int, *, folder: Path, clock: Path, disk_bytes: int):
+        self.host = Host.numbered(name, number)
+        self.address = self.host.address
         super().__init__(name, folder / name / "node.json", (P2P_PORT, HTTP_PORT), folder / f"{name}.log")
         self.disk = folder / name / "data"
         self._disk_bytes = disk_bytes
         self._library = clock
         self._clock = folder / name / "clock"
-        self._link: Link | None = None
-        self._loss = loss
         self.set_clock(0)
 
     @property
@@ -95,26 +106,16 @@ class Machine(NodeProcess):
 
     def plug_in(self) -> None:
         """Create the machine's network namespace, connect it to the bridge, and mount its disk."""
-        port = f"port-{self.name}"
-        run("ip", "netns", "add", self.name)
-        run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", self.name)
-        run("ip", "link", "set", port, "master", "hub", "up")
-        self._inside("ip", "addr", "add", f"{self.address}/24", "dev", "eth0")
-        self._inside("ip", "link", "set", "eth0", "up")
-        self._inside("ip", "link", "set", "lo", "up")
+        self.host.plug_in()
         self.disk.mkdir(parents=True)
         run("mount", "-t", "tmpfs", "-o", f"size={self._disk_bytes}", "none", str(self.disk))
-        self.set_link(Link())
 
     def command(self) -> Sequence[str]:
         # Give the node its own session, like a container, because the scheduler divides CPU time among sessions.
-        return ("setsid", "nsenter", f"--net={NAMESPACES / self.name}", *super().command())
+        return ("setsid", *self.host.wrap(super().command()))
 
     def environment(self) -> dict[str, str]:
         return super().environment() | {"LD_PRELOAD": str(self._library), "BLACKBOX_CLOCK": str(self._clock)}
-
-    def _inside(self, *command: str, text: str = "") -> None:
-        run("nsenter", f"--net={NAMESPACES / self.name}", *command, text=text)
 
     async def answers(self) -> bool:
         """Return whether the node has loaded its data and responds, regardless of its health."""
@@ -123,12 +124,9 @@ class Machine(NodeProcess):
 
     # The network
 
-    def set_link(self, link: Link) -> None:
-        """Replace the inbound packet filter with `link`, keeping at least the machine's constant packet loss."""
-        link = dataclasses.replace(link, loss=max(link.loss, self._loss))
-        old = "" if self._link is None else "delete table inet blackbox\n"
-        self._inside("nft", "-f", "-", text=old + link.rules() + "\n")
-        self._link = link
+    def block(self, blocked: Sequence[str]) -> None:
+        """Drop all inbound packets from these addresses, and no others."""
+        self.host.run("nft", "-f", "-", text=build_firewall(blocked))
 
     # The disk
 

@@ -7,12 +7,14 @@ import dataclasses
 import itertools
 import random
 import signal
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from tests.integration.blackbox.machines import RUNNER, Link, Machine, addresses
+from tests.integration.blackbox.machines import RUNNER, addresses
 from tests.integration.blackbox.throttle import Throttle
+from tests.integration.blackbox.world import MachineCluster
 from tests.waiting import until
+from tests.wan.network import Shape
 
 HOUR = 3600
 START_SECONDS = 300.0
@@ -33,7 +35,8 @@ KINDS = {
     "deaf": "hears no other node, and is heard",
     "mute": "is heard by no other node, and hears",
     "loss": "every node loses packets",
-    "narrow": "little gets through to a node",
+    "narrow": "little gets through each link to a node",
+    "distant": "the links of one node or of all nodes have a long round trip, and may also be slow or lose packets",
     "disk": "no byte is free in the data folder",
     "disks": "no byte is free at two nodes",
     "clock": "the wall clock is an hour off, or half a minute",
@@ -43,20 +46,39 @@ KINDS = {
 }
 # Faults that `overload.py` submits as input. Nothing is done to a machine for them.
 INPUT_KINDS = ("expensive", "beat")
+# Faults that need the emulated network.
+LINK_KINDS = ("loss", "narrow", "distant")
+DISTANT_LINKS = (
+    Shape(round_trip_ms=250),
+    Shape(round_trip_ms=80, mbit_per_second=1),
+    Shape(round_trip_ms=250, loss_percent=1),
+    Shape(round_trip_ms=600, loss_percent=3, mbit_per_second=0.5),
+    Shape(round_trip_ms=3000, mbit_per_second=0.1),
+)
 # "beat" and "starve" last longer than the gap between blocks that the checker allows by default.
-SPANS = {"blink": (0.5, 2.0), "rift": (40.0, 70.0), "beat": (16.0, 20.0), "starve": (20.0, 30.0)}
+SPANS = {
+    "blink": (0.5, 2.0),
+    "rift": (40.0, 70.0),
+    "beat": (16.0, 20.0),
+    "starve": (20.0, 30.0),
+    "distant": (15.0, 40.0),
+}
 MILLICORES = (40, 80)
 SPAN = (4.0, 10.0)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Fault:
-    """A fault: its kind (see KINDS), its targets (node names or WRITER), its duration, and its magnitude if any."""
+    """A fault: its kind (see KINDS), its targets (node names or WRITER), its duration, and its magnitude if any.
+
+    The magnitude of a "distant" fault is the shape of its ``links``.
+    """
 
     kind: str
     nodes: tuple[str, ...]
     seconds: float
     amount: int = 0
+    links: Shape | None = None
 
     def lasting(self, seconds: float) -> Fault:
         """Return a copy with another duration."""
@@ -66,6 +88,8 @@ class Fault:
         amount = f" by {self.amount}" if self.amount else ""
         if self.kind == "starve":
             amount = f" to {self.amount / 1000:g} cores"
+        if self.links is not None:
+            amount = f" ({self.links})"
         return f"{self.kind}{amount} of {', '.join(self.nodes)} for {self.seconds:.1f} s"
 
 
@@ -94,6 +118,8 @@ def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
     if kind == "starve":
         nodes = many if rng.random() < 0.7 else (WRITER,)
         amount = rng.choice(MILLICORES)
+    if kind == "distant":
+        return Fault(kind=kind, nodes=rng.choice((many, nodes)), seconds=seconds, links=rng.choice(DISTANT_LINKS))
     return Fault(kind=kind, nodes=nodes, seconds=seconds, amount=amount)
 
 
@@ -118,8 +144,10 @@ def restarts(names: Sequence[str]) -> Iterator[tuple[Fault, ...]]:
 class Nemesis:
     """Injects faults into machines. ``heal`` undoes all of them."""
 
-    def __init__(self, machines: Mapping[str, Machine]):
-        self._machines = machines
+    def __init__(self, cluster: MachineCluster):
+        self._machines = cluster.machines
+        self._network = cluster.network
+        self._usual_links = cluster.usual_links
         self._restart: dict[str, None] = {}
         self._frozen: set[str] = set()
         self._throttles: dict[str, Throttle] = {}
@@ -156,20 +184,24 @@ class Nemesis:
         elif fault.kind == "clock":
             for machine in chosen:
                 machine.set_clock(fault.amount)
+        elif fault.kind in LINK_KINDS:
+            self._shape_links(fault, names)
         elif fault.kind not in INPUT_KINDS:
-            for name, link in self._links(fault, names).items():
-                await asyncio.to_thread(self._machines[name].set_link, link)
+            for name, blocked in self._find_blocked(fault, names).items():
+                await asyncio.to_thread(self._machines[name].block, blocked)
 
     async def heal(self) -> None:
         """Undo all process, network, disk and clock faults, and wait until the restarted nodes respond."""
         self._unthrottle(list(self._throttles))
         self._frozen.clear()
+        if self._network is not None:
+            self._network.shape(self._usual_links)
         for name, machine in self._machines.items():
             if machine.runs:
                 machine.signal(signal.SIGCONT)
             if name in self._restart and machine.runs:  # it was signaled but has not exited yet
                 await machine.ended()
-            await asyncio.to_thread(machine.set_link, Link())
+            await asyncio.to_thread(machine.block, ())
             await asyncio.to_thread(machine.empty_disk)
             machine.set_clock(0)
             if not machine.runs:
@@ -184,26 +216,36 @@ class Nemesis:
             if name in self._throttles:
                 self._throttles.pop(name).stop()
 
-    def _links(self, fault: Fault, names: Sequence[str]) -> dict[str, Link]:
-        """Return the inbound filter of each machine that a network fault affects."""
+    def _shape_links(self, fault: Fault, names: Sequence[str]) -> None:
+        """Change the links of the named machines. A fault never lowers the run's constant packet loss."""
+        hosts = [self._machines[name].host for name in names]
+        if fault.kind == "loss":
+            shape = Shape(loss_percent=fault.amount)
+        elif fault.kind == "narrow":
+            shape = Shape(mbit_per_second=fault.amount * 8 / 1e6)
+        else:
+            shape = fault.links
+        shape = dataclasses.replace(shape, loss_percent=max(shape.loss_percent, self._usual_links.loss_percent))
+        if fault.kind == "distant":
+            self._network.shape(shape, hosts)
+        else:
+            for source, target in itertools.product(self._network.hosts, hosts):
+                self._network.shape_direction(source, target, shape)
+
+    def _find_blocked(self, fault: Fault, names: Sequence[str]) -> dict[str, tuple[str, ...]]:
+        """Return the addresses that each machine no longer hears during a partition."""
         inside = [self._machines[name] for name in names]
         outside = [machine for name, machine in self._machines.items() if name not in names]
         near, far = addresses(inside), addresses(outside)
         match fault.kind:
             case "isolate" | "split" | "rift":
-                return {m.name: Link(deaf_to=far) for m in inside} | {m.name: Link(deaf_to=near) for m in outside}
+                return {m.name: far for m in inside} | {m.name: near for m in outside}
             case "cut-off":
-                cut = {m.name: Link(deaf_to=(*far, RUNNER)) for m in inside}
-                return cut | {m.name: Link(deaf_to=near) for m in outside}
+                return {m.name: (*far, RUNNER) for m in inside} | {m.name: near for m in outside}
             case "shatter":
-                all_of_them = (*near, *far)
-                return {m.name: Link(deaf_to=tuple(a for a in all_of_them if a != m.address)) for m in inside}
+                return {m.name: tuple(a for a in (*near, *far) if a != m.address) for m in inside}
             case "deaf":
-                return {m.name: Link(deaf_to=far) for m in inside}
+                return {m.name: far for m in inside}
             case "mute":
-                return {m.name: Link(deaf_to=near) for m in outside}
-            case "loss":
-                return {m.name: Link(loss=fault.amount) for m in inside}
-            case "narrow":
-                return {m.name: Link(bytes_per_second=fault.amount) for m in inside}
+                return {m.name: near for m in outside}
         raise ValueError(f"fault.kind is {fault.kind}; use one of {', '.join(KINDS)}")

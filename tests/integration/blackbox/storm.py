@@ -39,7 +39,7 @@ class Storm:
     _overload: Overload = field(init=False)
 
     def __post_init__(self) -> None:
-        self._nemesis = Nemesis(self.world.cluster.machines)
+        self._nemesis = Nemesis(self.world.cluster)
         self._overload = Overload(self.world, timeout=self.patience, say=self.say)
 
     async def run(self, plan: Iterable[Sequence[Fault]], *, until_time: float) -> None:

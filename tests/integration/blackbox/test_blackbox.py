@@ -9,12 +9,15 @@ import re
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.blackbox.checker import ALLOWED_GROWTH
 from tests.integration.blackbox.isolation import RunFolder, remove_leftovers
-from tests.integration.blackbox.machines import RUNNER, Link
-from tests.integration.blackbox.nemesis import KINDS, START_SECONDS, plan, restarts
+from tests.integration.blackbox.machines import RUNNER, build_firewall
+from tests.integration.blackbox.nemesis import KINDS, LINK_KINDS, START_SECONDS, plan, restarts
 from tests.integration.blackbox.throttle import PERIOD_SECONDS, Quota
 from tests.waiting import until
+from tests.wan import network
 
 NAMES = ("v0", "v1", "v2", "v3")
 MODULE = (sys.executable, "-m", "tests.integration.blackbox")
@@ -47,8 +50,19 @@ async def test_short_run_with_faults_has_no_violations(tmp_path: Path) -> None:
     assert inside(tmp_path) == []
 
 
+async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Path) -> None:
+    if reason := network.prepare():
+        pytest.skip(reason)
+    options = ("--seed", "2", "--kinds", ",".join(LINK_KINDS), "--clients", "3", "--patience", "120")
+    process = await start("--once", *options, "--folder", str(tmp_path))
+    said = (await process.communicate())[0].decode()
+    assert process.returncode == 0, said
+    assert "faults=3" in said
+    assert re.search(r"distant \([0-9]+ ms", said), said
+
+
 async def test_killed_run_leaves_no_processes_and_its_directory_is_cleaned_up_later(tmp_path: Path) -> None:
-    process = await start("--once", "--folder", str(tmp_path))
+    process = await start("--once", "--kinds", SHORT, "--folder", str(tmp_path))
     marks = [str(tmp_path).encode()]
     try:
         await until(lambda: len(processes_about(marks)) > len(NAMES), "the nodes run", seconds=START_SECONDS)
@@ -117,8 +131,6 @@ def test_quota_limits_a_busy_process_even_after_a_long_idle_time() -> None:
     assert abs(cpu_seconds - 0.04 * 100) < PERIOD_SECONDS
 
 
-def test_link_rules_drop_and_limit_traffic_but_exempt_the_runner() -> None:
-    assert "ip saddr 198.18.0.11 drop" in Link(deaf_to=("198.18.0.11",)).rules()
-    assert f"ip saddr != {{ {RUNNER}, 127.0.0.1 }} numgen random mod 100 < 30 drop" in Link(loss=30).rules()
-    assert "limit rate over 10 kbytes/second drop" in Link(bytes_per_second=10_000).rules()
-    assert "drop" not in Link().rules()
+def test_firewall_drops_only_the_blocked_addresses() -> None:
+    assert re.findall(r"ip saddr (\S+) drop", build_firewall(("198.18.0.11", RUNNER))) == ["198.18.0.11", RUNNER]
+    assert "drop" not in build_firewall(())

@@ -27,6 +27,7 @@ from tests.integration.blackbox.machines import Machine, build_clock, open_netwo
 from tests.integration.node.cluster_of_nodes import Cluster, as_json, run_cli
 from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material, peer_id, registrations
 from tests.waiting import until
+from tests.wan.network import Network, Shape
 
 START_SECONDS = 300.0
 MEASURE_SECONDS = 5.0
@@ -41,15 +42,15 @@ LONG_RUN_PARAMETERS = dataclasses.replace(PARAMETERS, snapshot_interval=50, beat
 class Setup:
     """The size of a world and of its load. ``pause`` is a client's delay between actions, in seconds.
 
-    ``gateways`` retain only a window of recent blocks. ``loss`` is the constant packet loss between nodes, in percent.
-    ``code`` is a directory of Python modules that every second node runs instead of this checkout. A ``costly`` world
-    has the modules of ``costly_modules.py``.
+    ``gateways`` retain only a window of recent blocks. With ``links``, the nodes are joined by the emulated network,
+    whose links have this shape while no fault is active. ``code`` is a directory of Python modules that every second
+    node runs instead of this checkout. A ``costly`` world has the modules of ``costly_modules.py``.
     """
 
     seed: int
     validators: int = 4
     gateways: int = 0
-    loss: int = 0
+    links: Shape | None = None
     code: str = ""
     costly: bool = False
     clients: int = 6
@@ -110,7 +111,7 @@ class MachineCluster(Cluster):
         self.material = MachineMaterial(folder, setup)
         clock = build_clock(folder)
         self.machines = {
-            name: Machine(name, number, folder=folder, clock=clock, disk_bytes=setup.disk_bytes, loss=setup.loss)
+            name: Machine(name, number, folder=folder, clock=clock, disk_bytes=setup.disk_bytes)
             for number, name in enumerate((*setup.names, *setup.gateway_names))
         }
         self.nodes = dict(self.machines)
@@ -119,7 +120,17 @@ class MachineCluster(Cluster):
         open_network()
         for machine in self.machines.values():
             machine.plug_in()
+        self.usual_links = setup.links
+        self.network: Network | None = None
+        if setup.links is not None:
+            self.network = Network([machine.host for machine in self.machines.values()], folder)
+            self.network.shape(setup.links)
         self.material.place(list(self.machines.values()))
+
+    def end(self) -> None:
+        super().end()
+        if self.network is not None:
+            self.network.close()
 
     async def ledger(self, name: str) -> list[Block]:
         """Fetch the whole ledger of a node."""

@@ -50,6 +50,17 @@ async def test_message_reaches_all_subscribers_but_not_its_author(nets: Group) -
     assert one.peer_id not in {author for author, _ in own}
 
 
+async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: Group) -> None:
+    one, two = await nets.mesh(2)
+    await one.request(two.peer_id, ECHO, bytes(100_000), timeout=PATIENCE)
+    await eventually(lambda: one.links()[two.peer_id].round_trip_ms is not None)
+    await eventually(lambda: one.links()[two.peer_id].undelivered_bytes == 0)
+    link = one.links()[two.peer_id]
+    assert min(link.sent_bytes, link.received_bytes) >= 100_000
+    await two.stop()
+    await eventually(lambda: not one.links())
+
+
 async def test_message_is_delivered_once(nets: Group) -> None:
     networks = await nets.mesh(4)
     got = [listen(network) for network in networks]

@@ -73,8 +73,8 @@ async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(
     nets: Group,
 ) -> None:
     one, two, _ = await pair(nets)
-    for _ in range(40):
-        await two.publish(TOPIC, bytes(Limits().publish_bytes))
+    for number in range(40):
+        await two.publish(TOPIC, bytes([number]) * Limits().publish_bytes)
     assert two.counters()["dropped_gossip"] >= 40 - Limits().queue_bytes // Limits().publish_bytes - 1
     assert await two.request(one.peer_id, ECHO, bytes(10**6), timeout=PATIENCE) == bytes(10**6)
 
@@ -96,6 +96,42 @@ async def test_gossip_overtakes_large_responses(nets: Group) -> None:
     await two.publish(TOPIC, bytes(500_000))
     assert await asyncio.gather(*asking) == [long] * 3
     assert (len(got), done) == (1, [False])
+
+
+async def test_vote_overtakes_a_backlog_and_the_link_counts_it_until_it_is_delivered(nets: Group) -> None:
+    one, two, got = await pair(nets)
+    votes = "aw.w.consensus.vote"
+    one.subscribe(votes, lambda _author, payload: got.append(payload))
+    one.admit([two.peer_id], banned=())
+    two.admit([one.peer_id], banned=())
+    sender, receiver = two.streams[one.peer_id], one.streams[two.peer_id]
+    await eventually(lambda: votes in sender.topics)
+    receiver._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+    receiver._transport.pause_reading()
+    batches = [number.to_bytes(2, "big") * 5000 for number in range(600)]
+    for batch in batches:
+        await two.publish(TOPIC, batch)
+    await eventually(lambda: sender._socket._watched is not None)
+    state = two.links()[one.peer_id]
+    assert 4_000_000 < state.undelivered_bytes <= state.sent_bytes
+    await two.publish(TOPIC, batches[-1])
+    await two.publish(votes, bytes(20_000))
+    receiver._transport.resume_reading()
+    await eventually(lambda: two.links()[one.peer_id].undelivered_bytes == 0 and len(got) > len(batches))
+    assert got.index(bytes(20_000)) < 200
+    assert [payload for payload in got if len(payload) == 10_000] == batches
+    assert two.counters()["dropped_repeats"] == 1
+    assert min(one.counters()["received_bytes"], two.counters()["sent_bytes"]) > 6_000_000
+
+
+async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_author_is_not(nets: Group) -> None:
+    _, two, got = await pair(nets)
+    two.subscribe(TOPIC, lambda *_: None)
+    for payload in (b"same", b"same"):
+        await two.publish(TOPIC, payload)
+    two.receive_signed(nets.make().envelopes.seal(TOPIC, b"same"), sender="another", trust_sender=False)
+    await eventually(lambda: got == [b"same", b"same"])
+    assert two.counters()["dropped_repeats"] == 1
 
 
 async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:

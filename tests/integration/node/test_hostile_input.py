@@ -38,6 +38,7 @@ TOPICS = (
     "consensus.preview",
     "consensus.proposal",
     "consensus.offer",
+    "consensus.disputes",
     "consensus.evidence",
 )
 

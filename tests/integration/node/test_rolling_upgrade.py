@@ -18,13 +18,17 @@ import pytest
 
 from agentworld_client.agent import commit
 from agentworld_client.errors import ActionNotTaken
+from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import with_keys
+from agentworld_core.messages import GenesisModule, genesis_module
 from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
-from agentworld_core.world.state import AGENT_KEYS
+from agentworld_core.world.state import AGENT_KEYS, INSTRUMENTED_CODE
 from tests.archives import extract
 from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli
 from tests.integration.node.test_processes import all_blocks
+from tests.unit.core.world.modules.governed import manifest
 from tests.unit.node.material import PARAMETERS, WORLD, Agent, Material, member, next_epoch, registrations, signer
+from tests.unit.sandbox.wat import module
 from tests.waiting import until
 
 RELEASE = "6c3cbafe"
@@ -40,6 +44,14 @@ def release(tmp_path: Path) -> str:
     packed = subprocess.run(["git", "archive", RELEASE, "node"], cwd=ROOT, capture_output=True, check=True).stdout
     extract(packed, tmp_path / "release")
     return str(tmp_path / "release/node")
+
+
+def build_observer_of_moves() -> GenesisModule:
+    """Return a module that is called for every move. From version 3 on, a move is refused if that call fails."""
+    code = module("(i32.store8 (i32.const 0) (i32.const 0xa0)) (i64.const 1)")  # the output is an empty map
+    subscriptions = [{"action_kinds": ["agent.move"], "stage": "post_action"}]
+    declared = manifest("moves", content_id(code), kind="reducer", exports=["reduce"], subscriptions=subscriptions)
+    return genesis_module(declared, code)
 
 
 async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
@@ -86,7 +98,7 @@ async def upgrade_protocol(world: Cluster, version: int) -> None:
 
 
 async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> list[str]:
-    """Upgrade to version 4 and then to 5, replace a key while other agents act, and return all committed ids."""
+    """Upgrade to versions 4, 5 and 6, replace a key while other agents act, and return all committed ids."""
     (changing, *others), done, new_signer = agents, asyncio.Event(), signer("new")
     payload = rekey_payload(WORLD, changing.actor_id, old_public_key=changing.signer.public_key, new_signer=new_signer)
     renewed = Agent(new_signer, world_id=WORLD, actor_id=changing.actor_id)
@@ -98,6 +110,7 @@ async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> li
             await commit(client, change)
         await upgrade_protocol(world, AGENT_KEYS)
         receipts = await world.commit("g0", [change])
+        await upgrade_protocol(world, INSTRUMENTED_CODE)
         receipts += await world.commit("g0", [renewed.act("agent.move", {"to": [5, 5]})])
         assert [receipt["ok"] for receipt in receipts] == [True, True]
         done.set()
@@ -105,7 +118,8 @@ async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> li
 
 
 async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_path: Path, release: str) -> None:
-    material = Material(tmp_path, others=["g0"], parameters=dataclasses.replace(PARAMETERS, rules=1))
+    parameters = dataclasses.replace(PARAMETERS, rules=1)
+    material = Material(tmp_path, others=["g0"], parameters=parameters, modules=[build_observer_of_moves()])
     async with cluster(material) as world:
         for node in world.nodes.values():
             node.code = release

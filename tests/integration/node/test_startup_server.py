@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import socket
+import threading
 from pathlib import Path
 
 import aiohttp
@@ -13,7 +16,7 @@ from agentworld_node.api.startup_server import StartupServer
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.supervisor.ports import free_port
 from tests.unit.node.material import Material
-from tests.waiting import until
+from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -57,3 +60,32 @@ async def test_port_in_use_does_not_abort_startup(tmp_path: Path, caplog: pytest
         config = Material(tmp_path).config("v0", http_port=other.getsockname()[1])
         with StartupServer(config, StartupProgress()):
             await until(lambda: "health probes" in caplog.text, "the warning is logged")
+
+
+@pytest.mark.parametrize("attempt", range(8))
+def test_no_connection_is_left_hanging_when_the_server_stops(tmp_path: Path, attempt: int) -> None:
+    """A connection that is accepted during the shutdown is answered or closed. Each attempt may hit that moment."""
+    config = Material(tmp_path).config("v0", http_port=free_port())
+    connections: list[socket.socket] = []
+
+    def connect() -> bool:
+        try:
+            connections.append(stack.enter_context(socket.create_connection(("127.0.0.1", config.http_port))))
+        except ConnectionError:
+            return False
+        return True
+
+    gc.disable()  # a collection would close a leaked socket, but a node may run none for minutes
+    with contextlib.ExitStack() as stack, StartupServer(config, StartupProgress()) as server:
+        stack.callback(gc.enable)
+        wait_until(connect, "the server listens", pause=0.001)
+        stopping = threading.Thread(target=server.stop)
+        stopping.start()
+        while len(connections) < 100 and connect():
+            continue
+        stopping.join()
+        for connection in connections:
+            connection.settimeout(30)
+            with contextlib.suppress(ConnectionError):
+                connection.sendall(b"GET /livez HTTP/1.1\r\nHost: node\r\n\r\n")
+                assert connection.recv(1) == b""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from tests.bench.report import (
     PAGE,
     README,
     ROOT,
+    VERSION_NOTE,
     Result,
     format_row,
     publish,
@@ -83,6 +85,51 @@ def test_rows_survive_another_patch_release_of_python(root: Path, python: str, i
     table = table_after(root, MEMORY, f"a laptop, Python {python}, agent-world 0.2.0")
     assert (format_row(TOWN) in table) == is_kept
     assert table.startswith(f"Measured on a laptop, Python {python[:4]}, agent-world 0.2.0.")
+
+
+def test_rows_of_another_version_stay_and_name_their_version(root: Path) -> None:
+    machine = "a laptop, agent-world {} with the Rust extension".format
+    table_after(root, TOWN, machine("0.3.0"))
+    table_after(root, MEMORY, machine("0.4.0"))
+    assert table_after(root, MEMORY, machine("0.5.0")).splitlines() == [
+        f"Measured on {machine('0.5.0')}.",
+        VERSION_NOTE,
+        "",
+        *HEADER.splitlines(),
+        "| `town` (0.3.0) | CPU | **0.5 cores** |  |",
+        "| `memory` | at the start | 200 MiB |  |",
+    ]
+    assert VERSION_NOTE in read_generated(root / README)
+    assert "`town` (0.3.0)" in read_generated(root / README)
+    table = table_after(root, TOWN, machine("0.5.0"))
+    assert "0.3.0" not in table
+    assert VERSION_NOTE not in table
+
+
+def test_rows_are_dropped_if_the_rust_extension_differs(root: Path) -> None:
+    table_after(root, TOWN, "a laptop, agent-world 0.3.0 with the Rust extension")
+    assert "| `town` | not measured" in table_after(
+        root, MEMORY, "a laptop, agent-world 0.4.0 without the Rust extension"
+    )
+
+
+def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:
+    failed = replace(TOWN, case="slow: case `slow`", error="no | block")
+    lossy, slow = replace(TOWN, case="lossy: time"), replace(TOWN, case="slow: time", partial=True)
+    publish([failed, lossy], "machine A", subjects=["town"], root=root)
+    assert "| `town` | slow: case `slow` | failed | no / block |" in read_generated(root / PAGE)
+    assert table_after(root, slow, "machine A").splitlines()[4:-1] == [format_row(slow), format_row(lossy)]
+    assert table_after(root, lossy, "machine A").splitlines()[4:-1] == [format_row(lossy)]
+
+
+def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failed = Result(id="town", case="slow", ours=0, unit="", error="no block")
+    monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [failed, TOWN])
+    assert bench.main(["--only", "town"], root) == 1
+    assert read_generated(root / PAGE).splitlines()[4:6] == [format_row(failed), format_row(TOWN)]
+    assert len(list(root.glob("build/bench-town-*"))) == 1
 
 
 def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:

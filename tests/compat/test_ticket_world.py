@@ -1,0 +1,103 @@
+"""A world of version 0.3.0 keeps its floats, agent keys, bans, tickets and backup under the current code."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_client.audit.verifier import Verifier
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.ledger.offline import DataDirSource
+from agentworld_node.maintenance.check import check
+from agentworld_node.supervisor.ports import free_port
+from agentworld_sandbox import WasmSandbox
+from tests.archives import extract
+from tests.compat.conftest import RELEASE_4, started
+from tests.integration.buckets import SECRET, serving
+
+RECORDED = json.loads((RELEASE_4 / "tickets.json").read_text())
+"""The output of the release's ``verify --replay``."""
+
+
+@pytest.fixture
+def unpacked(tmp_path: Path) -> Path:
+    extract(RELEASE_4 / "tickets.tar.xz", tmp_path)
+    return tmp_path
+
+
+def run(*words: object) -> str:
+    return subprocess.check_output([sys.executable, "-m", "agentworld_node", *map(str, words)], text=True, timeout=300)
+
+
+def read_keys(world: Path) -> list[bytes]:
+    return [keys.load(world / f"keys/{name}/g1.pem").public_key for name in ("pond-0", "pond-governance")]
+
+
+@pytest.mark.quick
+@pytest.mark.usefixtures("with_and_without_native")
+async def test_data_directory_is_intact_and_replays_with_the_same_report(unpacked: Path) -> None:
+    source = DataDirSource(unpacked / "world")
+    genesis = await source.genesis()
+    report = await Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache()).verify(source)
+    source.close()
+    assert genesis.parameters.rules == 5
+    assert json.loads(json.dumps(report.as_dict())).items() >= RECORDED.items()
+    assert check(unpacked / "world/nodes/pond-0/data").is_intact
+
+
+@pytest.mark.slow
+async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(unpacked: Path) -> None:
+    team_token = (unpacked / "world/tokens/team").read_text().strip()
+
+    async def fish(name: str, key: str) -> None:
+        ticket = (unpacked / f"agents/{name}.ticket").read_text()
+        async with connect(gateway, agent=name, key=keys.load(unpacked / f"agents/{key}.pem"), token=ticket) as player:
+            await player.act("pond.fish", share=0.5)
+
+    with started(unpacked / "world") as gateway:
+        async with GatewayClient(gateway, token=team_token) as team:
+            assert (await team.block(RECORDED["height"])).block.state_root == RECORDED["state_root"]
+            stock, catches = 100.0, dict.fromkeys(("ada", "bob", "cy"), 0.0)
+            for name, share in (("ada", 0.1), ("bob", 0.1), ("cy", 0.1), ("ada", 1 / 3), ("bob", 1e-7)):
+                catches[name] += stock * share
+                stock -= stock * share
+            assert await team.rows("pond", "catches") == catches
+
+            for name, key, reason in (
+                ("ada", "ada-first", "wrong_key"),
+                ("bob", "bob-first", "wrong_key"),
+                ("cy", "cy", "agent_banned"),
+            ):
+                with pytest.raises(AgentWorldError) as refusal:
+                    await fish(name, key)
+                assert refusal.value.reason == reason
+            for name in ("ada", "bob"):
+                await fish(name, name)
+                stock /= 2
+                catches[name] += stock
+            assert await team.rows("pond", "catches") == catches
+
+
+@pytest.mark.slow
+def test_bucket_is_verified_and_restored_with_the_keys(unpacked: Path) -> None:
+    port, manifests, restored = free_port(), unpacked / "manifests", unpacked / "restored"
+    credentials = unpacked / "credentials.json"
+    credentials.write_text(json.dumps(SECRET))
+    with serving(unpacked, port):
+        output = run(
+            *("restore", f"http://127.0.0.1:{port}/worlds/pond", "-f", credentials, "--data", restored, "-o", "json"),
+            *("--identity", manifests / "identity.txt", "--genesis-hash", RECORDED["genesis_hash"]),
+        )
+    report = json.loads(output)
+    assert [report[name] for name in ("height", "state_root", "replayed")] == [
+        RECORDED[name] for name in ("height", "state_root", "replayed")
+    ]
+    assert check(restored / "nodes/pond-0/data").is_intact
+    assert read_keys(restored) == read_keys(unpacked / "world")
