@@ -204,8 +204,8 @@ def _rules_for_host(host: str, port: int, service: Reference | None, live: Objec
 def _target_port(service: Object, port: int) -> int | str:
     """Return the number or name of the port to which a Service translates a TCP port."""
     spec = service.get("spec") or {}
-    if spec.get("clusterIP") == "None":
-        return port  # the name of a headless Service resolves to its pods, so nothing is translated
+    if spec.get("clusterIP") == "None" or spec.get("externalName"):
+        return port  # the name resolves directly to pods or to another host, so this Service translates nothing
     matching = (
         item for item in spec.get("ports") or [] if (item.get("port"), item.get("protocol", "TCP")) == (port, "TCP")
     )

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import urllib.request
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
@@ -56,6 +57,8 @@ _KEYS_REMEDY = (
     " the keys directly in secretRef of the MembershipKeys. If the keys are permanently lost, set newKeys"
 )
 
+_PORTS_VALUE = "the Helm value networkPolicy.objectStorePorts"
+_TOKEN_SERVICE_UNREACHABLE = "the token service is unreachable"  # noqa: S105 - obstore keeps only an error's text
 _MANIFEST_FIELDS = {
     "bucket": (
         _FROM_FIELD,
@@ -305,33 +308,50 @@ async def _open_own_bucket(scope: WorldScope, *, seconds: float) -> AsyncIterato
 
 async def describe_bucket_error(scope: WorldScope, error: AgentWorldError) -> str:
     """Return the text of an error, followed by the Helm value that may keep the operator from reaching the bucket."""
-    spec = scope.world.spec
+    spec, settings = scope.world.spec, scope.context.settings
     is_source = (error.field or "").startswith(_FROM_FIELD)
     bucket = spec.restore.from_ if is_source and spec.restore else spec.storage.object_store
-    if bucket is None or not isinstance(error, BucketUnreachable):
+    if bucket is None or settings.object_store_ports is None:
         return str(error)
-    reference = service_of_url(bucket.url, scope.world.metadata.namespace)
-    service = (await read_referenced(scope.context.kube, [reference]))[reference] if reference else None
-    advice = _explain_own_policy(scope.context.settings, translated_port(bucket.url, service), service)
-    return f"{error}. {advice}" if advice else str(error)
-
-
-def _explain_own_policy(settings: Settings, port: int | str, service: Object | None) -> str:
-    """Return how the operator's NetworkPolicy may block a bucket on this port, or ``""`` if it does not."""
-    ports_value = "the Helm value networkPolicy.objectStorePorts"
-    if settings.object_store_ports is None:
-        return ""
-    if isinstance(port, str) or service is UNREADABLE:
-        advice = f"The operator's NetworkPolicy may block it, so check that {ports_value} has its target port"
-    elif port in settings.api_server_ports and not settings.api_server_to:
-        return ""
-    elif port not in settings.object_store_ports:
-        advice = f"The operator's NetworkPolicy does not allow port {port}, so add it to {ports_value}"
+    if _TOKEN_SERVICE_UNREACHABLE in error.message:
+        advice = _explain_policy_for("the token service or its proxy", settings)
+    elif not isinstance(error, BucketUnreachable):
+        advice = []
+    elif _uses_proxy(bucket.url):
+        advice = _explain_policy_for("the proxy", settings)
     else:
-        advice = ""
+        reference = service_of_url(bucket.url, scope.world.metadata.namespace)
+        service = (await read_referenced(scope.context.kube, [reference]))[reference] if reference else None
+        advice = _explain_policy_for_bucket(settings, translated_port(bucket.url, service), service)
+    return ". ".join([str(error), *advice])
+
+
+def _uses_proxy(url: str) -> bool:
+    proxies, (scheme, _, rest) = urllib.request.getproxies(), url.partition("://")
+    return (scheme in proxies or "all" in proxies) and not urllib.request.proxy_bypass(rest.partition("/")[0])
+
+
+def _explain_policy_for(host: str, settings: Settings) -> list[str]:
+    """Return sentences on how the operator's NetworkPolicy may block a host that it needs to use a bucket."""
+    advice = [f"The operator's NetworkPolicy may block it, so check that {_PORTS_VALUE} has the port of {host}"]
     if settings.object_store_to:
-        addresses = "The Helm value networkPolicy.objectStoreTo must include the bucket's address"
-        return f"{advice}. {addresses}" if advice else addresses
+        advice.append("The Helm value networkPolicy.objectStoreTo must include that host's address")
+    return advice
+
+
+def _explain_policy_for_bucket(settings: Settings, port: int | str, service: Object | None) -> list[str]:
+    """Return sentences on how the operator's NetworkPolicy may block a bucket on this port, if it can."""
+    is_open_to_all = port in settings.api_server_ports and not settings.api_server_to
+    advice = []
+    if isinstance(port, str) or service is UNREADABLE:
+        advice.append(f"The operator's NetworkPolicy may block it, so check that {_PORTS_VALUE} has its target port")
+    elif not is_open_to_all and port not in (settings.object_store_ports or ()):
+        advice.append(f"The operator's NetworkPolicy does not allow port {port}, so add it to {_PORTS_VALUE}")
+    elif service is None or (service.get("spec") or {}).get("externalName"):
+        # A cluster IP, an Ingress or an alias may be translated to another port before the policy applies.
+        advice.append(f"If this address leads to a Service, check that {_PORTS_VALUE} has its target port")
+    if settings.object_store_to and (advice or not is_open_to_all):
+        advice.append("The Helm value networkPolicy.objectStoreTo must include the bucket's address")
     return advice
 
 

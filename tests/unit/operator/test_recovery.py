@@ -348,6 +348,47 @@ async def test_first_failure_names_the_helm_value_that_blocks_the_bucket(
     assert advice in message
 
 
+async def describe_first_failure(harness: Harness, endpoint: str, **settings: Any) -> str:
+    """Return why a new World waits for its bucket, under the default ports of the operator's NetworkPolicy."""
+    restart(harness, object_store_ports=(80, 443, 9000), **settings)
+    apply_world(harness, {**OLD, "endpoint": endpoint})
+    await harness.once()
+    return harness.message("World", "aurora", "Initialized")
+
+
+@pytest.mark.parametrize(
+    "endpoint", ["http://127.0.0.1:9000", "https://s3.test.localhost", "http://alias"], ids=["ip", "ingress", "alias"]
+)
+async def test_helm_value_is_named_if_the_target_port_is_unknown(listings: Listings, endpoint: str) -> None:
+    harness, listings.error = empty_cluster(), UNREACHABLE
+    spec = {"externalName": "minio.storage.svc.cluster.local", "ports": [{"port": 80, "targetPort": 81}]}
+    metadata = {"name": "alias", "namespace": "default"}
+    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+    assert "objectStorePorts has its target port" in await describe_first_failure(harness, endpoint)
+
+
+@pytest.mark.parametrize("exempt", ["", "127.0.0.1"])
+async def test_helm_value_is_named_for_the_proxy_of_a_bucket(
+    listings: Listings, monkeypatch: pytest.MonkeyPatch, exempt: str
+) -> None:
+    listings.error = UNREACHABLE
+    monkeypatch.setenv("https_proxy", "http://user:hunter2@127.0.0.1:3128")
+    monkeypatch.setenv("no_proxy", exempt)
+    message = await describe_first_failure(empty_cluster(), "https://127.0.0.1:7480")
+    assert ("port of the proxy" in message, "port 7480" in message) == (not exempt, bool(exempt))
+    assert "networkPolicy.objectStorePorts" in message
+    assert "hunter2" not in message
+
+
+@pytest.mark.parametrize(("cause", "is_named"), [("is unreachable", True), ("issued no credentials (403)", False)])
+async def test_helm_values_are_named_for_an_unreachable_token_service(
+    listings: Listings, cause: str, *, is_named: bool
+) -> None:
+    listings.error = f"WorkloadIdentityError: the token service {cause}; check it"
+    message = await describe_first_failure(empty_cluster(), "https://127.0.0.1", object_store_to=({},))
+    assert ("objectStorePorts" in message, "objectStoreTo" in message) == (is_named, is_named)
+
+
 async def test_bucket_that_does_not_respond_counts_as_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bucket, "LIST_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
