@@ -22,7 +22,7 @@ def check_party_links(statuses: Iterable[NodeStatus], remote_members: Collection
     pairs = sorted(
         f"{status.node_id} and {member.node_id}"
         for status in statuses
-        if status.voting and status.in_sync and status.uptime_ms >= CONNECT_GRACE_MS
+        if status.voting and (status.in_sync or status.awaits_quorum) and status.uptime_ms >= CONNECT_GRACE_MS
         for member in status.members
         if member.node_id in remote_members and member.in_step and not member.connected
     )

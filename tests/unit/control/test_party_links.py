@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.status import IN_SYNC, SYNCING, MemberSeen, NodeStatus
+from agentworld_client.status import IN_SYNC, NOT_COMPARED, SYNCING, MemberSeen, NodeStatus
 from agentworld_control.party_links import CONNECT_GRACE_MS, check_party_links
 from tests.unit.control.parties import SharedPoller, SharedWorld
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
@@ -30,6 +30,11 @@ ADA = NodeStatus(node_id="ada-0", voting=True, sync_state=IN_SYNC, uptime_ms=CON
 def test_only_a_missing_link_between_running_validators_of_two_parties_is_reported(changes: dict[str, Any]) -> None:
     assert len(list(check_party_links([ADA], ["bo-0"]))) == 1
     assert list(check_party_links([dataclasses.replace(ADA, **changes)], ["bo-0"])) == []
+
+
+def test_a_missing_link_is_still_reported_when_it_costs_the_quorum() -> None:
+    waiting = dataclasses.replace(ADA, sync_state=SYNCING, sync_reason=NOT_COMPARED, lag=0)
+    assert len(list(check_party_links([waiting], ["bo-0"]))) == 1
 
 
 async def test_status_names_the_validators_until_they_connect(
