@@ -116,7 +116,7 @@ class SharedWorld:
 
         The World signs through the kubectl command that its Progressing condition suggests.
         """
-        epoch = self.does(first, "status", "--gateway", self.own.urls()[f"{NAME}-0"])["directory"]["epoch"]
+        epoch = self.own.node(f"{NAME}-0")["directory"]["epoch"]
         asyncio.run(first.when(lambda state: all(node["epoch"] >= epoch for node in state["nodes"]), "the last epoch"))
         file = self.does(first, "governance", "prepare", *words)["file"]
         self.does(first, "governance", "sign", file)
