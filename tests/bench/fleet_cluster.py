@@ -149,6 +149,8 @@ class Cluster:
             f"--audit-log-path={self.directory / 'audit.log'}",
             "--audit-log-maxsize=100000",  # in MB; the requests of a rotated log would not be counted
             "--enable-priority-and-fairness=false",
+            # With this feature, a watch that begins with the existing objects fails on etcd before 3.4.31.
+            "--feature-gates=WatchList=false",
             f"--disable-admission-plugins={','.join(UNUSED_ADMISSION_PLUGINS)}",
         )
         self.api = self._stack.enter_context(api_server(toolset, self.directory, *options))
