@@ -57,3 +57,17 @@ tests:
       - expr: count by (agentworld_dev_world) (ALERTS{alertname="BackupOld"})
         eval_time: 230m
         exp_samples: [{labels: '{agentworld_dev_world="fails"}', value: 1}]
+
+  - name: a backup grows old after its only node was evicted while the operator is down
+    interval: 4m
+    input_series:
+      - {series: 'agentworld_operator_worlds{namespace="o"}', values: 1 stale}
+      - {series: 'agentworld_operator_leader{namespace="o"}', values: 1 stale}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/w",condition="Ready",status="True",reason="AsExpected"}', values: 1 stale}
+      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1 1 stale}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1 1 stale}
+      - {series: 'up{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 200m
+        exp_samples: [{labels: '{alertname="BackupOld"}', value: 1}, {labels: '{alertname="OperatorGone"}', value: 1}]

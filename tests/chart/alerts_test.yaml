@@ -273,3 +273,56 @@ tests:
       - {series: 'agentworld_network_height{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 5x20}
     promql_expr_test:
       - {expr: 'count by (alertname, pod) (ALERTS)', eval_time: 20m, exp_samples: [{labels: '{alertname="NodeBehind",pod="w-2"}', value: 1}]}
+
+  - name: without an operator, a gateway that runs but is cut off or far behind does not count as serving
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_operator_worlds{namespace="o"}', values: 3x5 stale}
+      - {series: 'agentworld_operator_leader{namespace="o"}', values: 1x5 stale}
+      # The operator reports this outage before it fails itself.
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/behind",condition="Ready",status="False",reason="Starting"}', values: 1x5 stale}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="behind",pod="behind-0"}', values: 0x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="behind",pod="behind-gateway-a-a"}', values: 1x30}
+      - {series: 'agentworld_network_height{namespace="a",agentworld_dev_world="behind",pod="behind-gateway-a-a"}', values: 900x30}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="behind",pod="behind-gateway-a-a"}', values: 0x25 900x4}
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/cut",condition="Ready",status="True",reason="AsExpected"}', values: 1x5 stale}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="cut",pod="cut-0"}', values: 0x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="cut",pod="cut-gateway-a-a"}', values: 1x30}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="cut",pod="cut-gateway-a-a"}', values: 0x5 -1x19 0x4}
+      - {series: 'up{namespace="a",agentworld_dev_world="half",pod="half-gateway-a-a"}', values: 1x30}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="half",pod="half-gateway-a-a"}', values: -1x30}
+      - {series: 'up{namespace="a",agentworld_dev_world="half",pod="half-gateway-a-b"}', values: 1x30}
+      - {series: 'agentworld_spare_votes{namespace="a",agentworld_dev_world="half",pod="half-gateway-a-b"}', values: 0x30}
+    promql_expr_test:
+      - expr: sum by (agentworld_dev_world) (count_over_time(ALERTS{alertname="WorldUnavailable",alertstate="firing"}[1h]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{agentworld_dev_world="behind"}', value: 24}
+          - {labels: '{agentworld_dev_world="cut"}', value: 18}
+
+  - name: lost gateways are noticed in a World whose name is very long or contains the word gateway
+    interval: 1m
+    input_series:
+      - {series: 'up{namespace="a",agentworld_dev_world="my-gateway-test",pod="my-gateway-test-0"}', values: 1x10}
+      - {series: 'up{namespace="a",agentworld_dev_world="my-gateway-test",pod="my-gateway-test-gateway-a-a"}', values: 1x4 0x5}
+      - {series: 'up{namespace="a",agentworld_dev_world="my-gateway",pod="my-gateway-observer-a-a"}', values: 1x10}
+      - {series: 'up{namespace="a",agentworld_dev_world="my-gateway",pod="my-gateway-gateway-a-a"}', values: 1x4 0x5}
+      - {series: 'up{namespace="a",agentworld_dev_world="wwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwww",pod="wwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwww-0"}', values: 1x10}
+      - {series: 'up{namespace="a",agentworld_dev_world="wwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwww",pod="wwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwwww-gatewx7k2p"}', values: 1x4 0x5}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 4m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="WorldUnavailable",alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 3}]}
+
+  - name: an operator that has never answered this Prometheus raises an alert
+    interval: 1m
+    input_series:
+      - {series: 'up{namespace="o",job="agent-world-metrics",pod="op-1"}', values: 0x20}
+      - {series: 'up{namespace="o",job="agent-world-metrics",pod="op-2"}', values: 0x15 1x4}
+      - {series: 'agentworld_operator_worlds{namespace="o",job="agent-world-metrics",pod="op-2"}', values: _x16 0x4}
+      - {series: 'agentworld_operator_leader{namespace="o",job="agent-world-metrics",pod="op-2"}', values: _x16 1x4}
+      - {series: 'up{namespace="x",job="kube-state-metrics"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="OperatorGone",namespace="o"}', value: 1}]
+      - {expr: ALERTS, eval_time: 16m, exp_samples: []}

@@ -57,6 +57,9 @@ def test_service_monitor_selects_the_operator(render: Render) -> None:
     service = only(render("metrics"), "Service", f"{NAME}-metrics")
     assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
     assert monitor["spec"]["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
+    # The Prometheus Operator names the job after the Service.
+    (job,) = re.findall(r'job=~"(.*?)"', dict(expressions())["OperatorGone"])
+    assert re.fullmatch(job, service["metadata"]["name"])
 
 
 @pytest.mark.slow

@@ -72,14 +72,28 @@ groups:
           max by (namespace, agentworld_dev_world, pod) (up{agentworld_dev_world!=""}) == 0
           unless on (namespace, agentworld_dev_world) agentworld:world_exempt
 
-      # 1 if any pod of a World answers, or any of its gateways. An evicted pod is not even a target, so pods that have
-      # vanished count as 0 until the operator confirms that the World does not need them.
+      # 1 if any pod of a World answers, or if any of its gateways can serve. A gateway cannot if it sees no quorum, or
+      # lacks too many blocks to be ready. An evicted pod is not even a target, so pods that have vanished count as 0
+      # until the operator confirms that the World does not need them.
+      #
+      # A gateway's pod is named after its World, whose own name may contain "gateway". After the longest World names,
+      # Kubernetes cuts the word down to "gatew".
       - record: agentworld:world_pods_up
         expr: >-
           max by (namespace, agentworld_dev_world) (up{agentworld_dev_world!=""})
           or label_replace(
             max by (namespace, agentworld_dev_world) (
-              up{agentworld_dev_world!="", pod=~".+-gateway-.+", pod!~".+-gateway-[0-9]+"}
+              (
+                up{agentworld_dev_world!=""}
+                unless on (namespace, pod) (
+                  agentworld_spare_votes < 0 or agentworld_network_height - agentworld_head_height > 256
+                )
+                or up{agentworld_dev_world!=""} * 0
+              )
+              and on (namespace, agentworld_dev_world, pod) label_replace(
+                up{agentworld_dev_world!="", pod=~".+-gatew(ay-[^.]+|[a-z0-9]{5,7})", pod!~".+-[0-9]{1,4}"},
+                "agentworld_dev_world", "$1", "pod", "(.+)-gatew.+"
+              )
             ),
             "pods", "gateways", "", ""
           )
@@ -125,7 +139,8 @@ groups:
           or group by (world) (agentworld:world_degraded) * time()
 
       # The time of the last complete backup. A node without a bucket reports the age 0. A restarted node counts from
-      # its start, so a node whose bucket lacks old blocks is believed only if no earlier time is known.
+      # its start, so a node whose bucket lacks old blocks is believed only if no earlier time is known. The time is
+      # also kept while the operator is silent, because an evicted node then leaves no other sign.
       - record: agentworld:world_backup_timestamp_seconds
         expr: >-
           (
@@ -141,6 +156,7 @@ groups:
               or agentworld:world_down
               or agentworld:node_down
               or agentworld:world_condition{condition="Degraded", status="True"}
+              or (agentworld:world_condition unless on (namespace, agentworld_dev_world) agentworld:world_ready)
             )
             or time() - min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0)
           )
@@ -502,10 +518,12 @@ groups:
 
       - alert: OperatorGone
         # A standby does not count. After a day, the alert continues only while Worlds run without any operator, so that
-        # it ends if the product was uninstalled.
+        # it ends if the product was uninstalled. A Prometheus that has lost its data together with the operator knows
+        # only the targets of the chart's ServiceMonitor.
         expr: >-
           (
             count by (namespace) (last_over_time(agentworld_operator_worlds[1d]))
+            or count by (namespace) (up{job=~".*agent-world.*-metrics"} == 0)
             or count by (namespace) (ALERTS{alertname="OperatorGone", alertstate="firing"})
             and on () up{agentworld_dev_world!=""}
             unless on () agentworld_operator_leader == 1
