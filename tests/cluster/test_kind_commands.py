@@ -118,6 +118,24 @@ def test_up_refuses_a_number_of_nodes_that_it_cannot_provide(machine: Machine, n
     assert machine.states() == ["running"]
 
 
+def test_logs_follows_all_nodes_at_once(machine: Machine) -> None:
+    machine.tool.run("up", "--nodes", "2")
+    # A followed journal never ends. Each stub prints its line only if the other two start while it is running.
+    journal = """
+    echo "$2" >>"$NODES.followed"
+    for attempt in 1 2 3 4 5; do [ "$(grep -c . "$NODES.followed")" = 3 ] && echo "$2" && exit; sleep 1; done
+    """
+    machine.add("docker", journal)
+    printed = machine.tool.run("logs", "kubelet", "--follow").split()
+    assert sorted(printed) == sorted(path.name for path in machine.nodes.iterdir())
+
+
+def test_logs_of_an_unknown_component_lists_the_known_ones(machine: Machine) -> None:
+    machine.tool.run("up")
+    done = machine.tool.try_run("logs", "apiserver")
+    assert (done.returncode, "kube-apiserver" in done.stderr) == (1, True)
+
+
 def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None:
     machine.tool.run("up")
     assert machine.tool.run("image", "node", "--load") == "localhost/agent-world/node:dev\n"

@@ -12,6 +12,7 @@ from .progress import say, step
 from .settings import REPOSITORY, TOOL_DIR, Folders
 
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+_COMPONENTS = (*_CONTROL_PLANE, "coredns", "kubelet", "containerd")
 _PROGRAMS = ("docker", "kind", "kubectl")
 _MAX_NODES = 9
 
@@ -151,7 +152,9 @@ class Kind:
         The logs of kubelet and containerd come from each node's journal, and all others from the component's pods.
         """
         if component is None:
-            print("\n".join((*_CONTROL_PLANE, "coredns", "kubelet", "containerd")))
+            print("\n".join(_COMPONENTS))
+        elif component not in _COMPONENTS:
+            raise ClusterError(f"unknown component {component!r}; available components: {', '.join(_COMPONENTS)}")
         elif component in ("kubelet", "containerd"):
             arguments = [
                 "journalctl",
@@ -160,8 +163,12 @@ class Kind:
                 f"--lines={lines}",
                 *(["--follow"] if follow else []),
             ]
-            for name in self._containers():
-                subprocess.run(["docker", "exec", name, *arguments], check=False)
+            commands = [["docker", "exec", name, *arguments] for name in self._containers()]
+            if follow:
+                _run_concurrently(commands)
+            else:
+                for command in commands:
+                    subprocess.run(command, check=False)
         else:
             label = f"component={component}"
             if component in ("kube-proxy", "coredns"):
@@ -214,6 +221,18 @@ class Kind:
 
     def _name_option(self) -> list[str]:
         return [f"--name={self.folders.name}"]
+
+
+def _run_concurrently(commands: list[list[str]]) -> None:
+    """Run commands until all have ended. An interruption stops them."""
+    processes = [subprocess.Popen(command) for command in commands]
+    try:
+        for process in processes:
+            process.wait()
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
 
 
 def docker_is_running() -> bool:
