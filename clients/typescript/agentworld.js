@@ -909,7 +909,7 @@ const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries wit
 // A proxy's plain 404 may also mean a mistyped URL, so it gets about five seconds until a gateway has responded.
 const MAX_UNKNOWN_ROUTE_RETRIES = 6;
 const [FIRST_PROXY_DELAY_MS, MAX_PROXY_DELAY_MS] = [250, 1000];
-const PROXY_ERROR_STATUSES = [502, 503, 504];
+const MIN_PROXY_ERROR_STATUS = 502; // content delivery networks have statuses of their own, such as 521
 const NO_ROUTE_TEXT = "404 page not found"; // Traefik's response while a Service has no endpoint
 const MAX_KNOWN_GATEWAYS = 256;
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's token.
@@ -1010,7 +1010,9 @@ async function request(link, accept, { headers = {}, token: tokenOption, ca, onR
     }
     const text = await response.text().catch(() => "");
     const { error: gatewayError, status } = parseErrorBody(text);
-    const isForeign = !gatewayError?.message && status !== "pooled";
+    // Some proxies respond with an error object too, whose code is the HTTP status.
+    const hasGatewayError = gatewayError?.message && typeof gatewayError.code !== "number";
+    const isForeign = !hasGatewayError && status !== "pooled";
     const error = isForeign ? describeForeignResponse(response.status, text, url, retries) : gatewayError;
     const denial = parseDenial(response.status, error, url);
     if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
@@ -1038,13 +1040,13 @@ function parseErrorBody(text) {
   }
 }
 
-/** Return an error object like a gateway's for the response of a proxy or another server, or null if it is unclear. */
+/** Return an error object like a gateway's for the response of a proxy or another server, if its cause is clear. */
 function describeForeignResponse(httpStatus, text, url, retries) {
   const remedy = "check the URL, and that a gateway is ready behind it (on Kubernetes: kubectl get aw)";
   const retry = { remedy, retry_after_ms: Math.min(FIRST_PROXY_DELAY_MS * 2 ** retries, MAX_PROXY_DELAY_MS) };
-  if (PROXY_ERROR_STATUSES.includes(httpStatus))
+  if (httpStatus >= MIN_PROXY_ERROR_STATUS)
     return { message: `HTTP ${httpStatus}: a proxy got no response from a gateway`, ...retry };
-  if (httpStatus !== 404) return null;
+  if (httpStatus !== 404) return undefined;
   const message = `HTTP 404 from ${new URL(url).origin}, which is not an agentworld gateway or has no route to one`;
   const isKnown = knownGateways.has(baseOf(url));
   if (text.trim() === NO_ROUTE_TEXT && (isKnown || retries < MAX_UNKNOWN_ROUTE_RETRIES)) return { message, ...retry };

@@ -284,7 +284,8 @@ def refusal(
         return _no_route(url)
     try:
         document = json.loads(body)["error"]
-        if not isinstance(document, dict) or "code" not in document:
+        # Some proxies respond with an error object too, whose code is the HTTP status.
+        if not isinstance(document, dict) or not isinstance(document.get("code"), str):
             raise TypeError("expected an error object with a code")
     except (ValueError, KeyError, TypeError):
         return no_gateway(url, status, headers)

@@ -20,6 +20,8 @@ PAGES = [
     web.Response(status=502, text="<html>Bad Gateway</html>", content_type="text/html"),
     web.Response(status=503, text="no available server\n"),
     web.Response(status=504, text="Gateway Timeout"),
+    web.Response(status=521, text="error code: 521"),
+    web.json_response({"error": {"code": 502, "message": "no upstream"}}, status=502),
 ]
 WORLDS = [encode(make_genesis(("v0",)))]
 BLOCK = web.Response(text='data: {"height": 1, "events": []}\n\n', content_type="text/event-stream")

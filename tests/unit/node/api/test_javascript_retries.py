@@ -34,12 +34,22 @@ async function report(name, pages, failures, operation) {
 }
 const status = (port) => () => get(`http://127.0.0.1:${port}/v1/status`);
 await report("5xx", [[502, "<html>"], [503, "no available server"], [504, ""]], 9, status(1));
+await report("cdn", [[521, "error code: 521"], [530, "<html>"]], 2, status(1));
+await report("json", [[502, '{"error": {"code": 502, "message": "no upstream"}}']], 2, status(1));
 await report("known", [NO_ROUTE], 15, status(1));
 await report("alternating", [NO_ROUTE, [503, ""]], 99, status(1));
 await report("new", [NO_ROUTE], 3, status(2));
 await report("mistyped", [NO_ROUTE], 99, status(3));
 await report("stream", [NO_ROUTE], 99, () => follow({ gateway: "http://127.0.0.1:3", from: 1 }).next());
 await report("site", [[404, "<html>"]], 99, status(3));
+"""
+REFUSAL_SCRIPT = """
+import { get } from "./client.js";
+for (const status of [401, 403, 413, 429, 500]) {
+  globalThis.fetch = async () => new Response("<html>", { status });
+  const error = await get("http://127.0.0.1:1/v1/status").catch((failed) => failed);
+  console.log(error.constructor.name);
+}
 """
 
 
@@ -61,6 +71,8 @@ def test_paused_error_is_retried_longer_than_other_errors(tmp_path: Path) -> Non
 def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_path: Path) -> None:
     assert run_script(tmp_path, PROXY_SCRIPT) == [
         "5xx answered 10",
+        "cdn answered 3",
+        "json answered 3",
         "known answered 16",
         "alternating failed 21",
         "new answered 4",
@@ -68,3 +80,8 @@ def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_
         "stream failed 7",
         "site failed 1",
     ]
+
+
+@needs_nodejs
+def test_other_error_pages_raise_the_documented_errors(tmp_path: Path) -> None:
+    assert run_script(tmp_path, REFUSAL_SCRIPT) == ["AccessDenied"] * 2 + ["GatewayError"] * 3
