@@ -100,7 +100,7 @@ def classify(request: Request, agent: AgentView, *, followed: ProposalRecord | N
     # After a restore to a height before the change, the latest decision is an earlier one.
     is_overridden = request.since_height is not None and request.since_height < decided_height
     if is_overridden or was_applied:
-        return replace(state, reason=reasons.DRIFTED, reuse_warning="")
+        return replace(state, reason=reasons.DRIFTED)
     if followed is not None and is_vetoed(followed):
         return replace(state, reason=reasons.PROPOSAL_REJECTED, detail=followed.reason)
     return replace(state, request=replace(request, since_height=None))

@@ -17,6 +17,7 @@ from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.manifests.resources import AgentKey
 
 _CHECKPOINT = re.compile(r"([0-9a-f]+)\.([0-9]+)")
+_KEY_HASH_DIGITS = 16
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,12 +36,16 @@ class Request:
         """The facts that have no status field of their own."""
         return f"{self.revision}.{self.proposal_height}"
 
+    def has_same_key(self, checkpoint: str) -> bool:
+        """Return whether a checkpoint belongs to a request for this key, with any value of the reapply annotation."""
+        return checkpoint.startswith(self.revision[:_KEY_HASH_DIGITS])
+
 
 def build_request(resource: AgentKey, status: Mapping[str, Any]) -> Request:
     """Return the request of an AgentKey. The progress in ``status`` is dropped if it belongs to another revision."""
     spec = resource.spec
     public_key = None if spec.banned else bytes.fromhex(spec.public_key)
-    revision = content_id(public_key or b"")[:16]
+    revision = content_id(public_key or b"")[:_KEY_HASH_DIGITS]
     if annotation := resource.metadata.annotations.get(REAPPLY_ANNOTATION):
         revision += content_id(annotation.encode())[:8]
     stored = _CHECKPOINT.fullmatch(status.get("checkpoint", ""))

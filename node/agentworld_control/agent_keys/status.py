@@ -79,12 +79,17 @@ def ready_condition(outcome: KeyChange | Blocked, *, wait: GatewayWait | None = 
 
 
 def reuse_conditions(outcome: KeyChange | Blocked, request: Request, previous: Mapping[str, Any]) -> list[Condition]:
-    """Return the condition KeyReused if it applies. A blocked request keeps it until its key is edited."""
+    """Return the condition KeyReused if it applies. It lasts until the key is edited or replaced."""
     kind = reasons.KEY_REUSED
     if isinstance(outcome, KeyChange):
-        remedy = "Unless you are sure that the key has not leaked, set spec.publicKey to a new one"
-        return [true(kind, kind, f"{outcome.reuse_warning}. {remedy}")] if outcome.reuse_warning else []
-    if previous.get("checkpoint") != request.checkpoint:
+        has_own_key = outcome.is_done and outcome.agent.key is not None and outcome.agent.key.changes > 0
+        if has_own_key or outcome.reason == reasons.DRIFTED:
+            return []
+        if outcome.reuse_warning:
+            remedy = "Unless you are sure that the key has not leaked, set spec.publicKey to a new one"
+            return [true(kind, kind, f"{outcome.reuse_warning}. {remedy}")]
+    # The warning comes from a dry run. A request has none if it is blocked, or is reapplied while it is in effect.
+    if not request.has_same_key(previous.get("checkpoint", "")):
         return []
     return [true(kind, kind, row["message"]) for row in previous.get("conditions") or () if row["type"] == kind]
 

@@ -269,6 +269,30 @@ async def test_a_former_key_is_a_warning_until_it_is_replaced(world: World) -> N
         assert party.true_conditions() == ["Ready", *conditions]
 
 
+async def reuse_first_key(world: World) -> Party:
+    await world.person("ada")
+    await Party(world, ada=NEW).reaches(ada="KeyAssigned")
+    party = Party(world, ada=signer("ada").public_key)
+    await party.reaches(ada="KeyAssigned")
+    return party
+
+
+async def test_the_warning_of_a_former_key_outlasts_the_reapply_annotation(world: World) -> None:
+    party = await reuse_first_key(world)
+    party.annotations = {"agentworld.dev/reapply": "1"}
+    await party.reaches(ada="KeyAssigned")
+    assert party.true_conditions() == ["Ready", "KeyReused"]
+
+
+async def test_the_warning_of_a_former_key_ends_when_the_agent_replaces_it(world: World) -> None:
+    party, ada = await reuse_first_key(world), agent("ada")
+    ada.nonce = 2**60  # above the nonce of the registration
+    payload = rekey_payload(ada.world_id, "ada", old_public_key=signer("ada").public_key, new_signer=signer("other"))
+    assert (await commit(world.client, ada.act(AGENT_REKEY, payload)))["ok"]
+    await party.reaches(ada="KeyAssigned")
+    assert party.true_conditions() == ["Ready"]
+
+
 async def test_inspect_shows_a_ban_but_not_a_reserved_id(world: World) -> None:
     await world.person("ada")
 
