@@ -46,11 +46,17 @@ class LedgerView(GovernanceView):
     preconditions: list[Value]  #: the records that can change the result of a dry run without changing ``base``
 
 
-async def read_module(client: GatewayClient, module_id: str, version: str, *, is_script: bool = False) -> BuiltModule:
-    """Read the code and the manifest of a version that is active, or that is the target of a rollback."""
+async def read_registry(client: GatewayClient, module_id: str, version: str) -> RegistryRecord:
+    """Read the registration of a version. Raise NotFound if it has none."""
     record = await read_record(client, RegistryRecord, module_id, version)
     if record is None:
         raise NotFound(f"version {version} of module {module_id} is not registered")
+    return record
+
+
+async def read_module(client: GatewayClient, module_id: str, version: str, *, is_script: bool = False) -> BuiltModule:
+    """Read the code and the manifest of a version that is active, or that is the target of a rollback."""
+    record = await read_registry(client, module_id, version)
     return BuiltModule(await client.blob(str(record.manifest["wasm_hash"])), record.manifest, is_script)
 
 

@@ -10,7 +10,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision
-from agentworld_control.modules.ledger import read_module
+from agentworld_control.modules.ledger import read_module, read_registry
 from agentworld_control.modules.provenance import have_same_source
 from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord
 
@@ -30,15 +30,15 @@ async def find_lost_build(
     if code_hash:
         # After a change by hand, the build is the target of a rollback.
         for record in (active, await read_record(client, PreviousRecord, module.module_id)):
-            if record is not None and record.version:
-                found = await read_module(client, module.module_id, record.version, is_script=module.is_script)
-                if found.manifest["wasm_hash"] == code_hash:
-                    return found
-    elif active is not None:
+            if record is not None and record.version and await _read_hash(client, module, record.version) == code_hash:
+                return await read_module(client, module.module_id, record.version, is_script=module.is_script)
+    elif active is not None and await _read_hash(client, module, active.version) != module.manifest["wasm_hash"]:
         found = await read_module(client, module.module_id, active.version, is_script=module.is_script)
-        is_same_source = active.version == known_version or (
-            module.is_script and have_same_source(found.code, module.code)
-        )
-        if is_same_source and found.code != module.code:
+        if active.version == known_version or (module.is_script and have_same_source(found.code, module.code)):
             return found
     return None
+
+
+async def _read_hash(client: GatewayClient, module: BuiltModule, version: str) -> str:
+    """Return the hash of a version's code, which saves the download of code that cannot be the lost build."""
+    return str((await read_registry(client, module.module_id, version)).manifest["wasm_hash"])

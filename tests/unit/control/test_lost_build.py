@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from agentworld_client.gateway import GatewayClient
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.proposals.status import Blocked
@@ -50,6 +52,13 @@ async def test_the_checkpoint_or_the_status_identifies_the_build(world: World, p
         assert (state.reason, state.version, recovered) == ("Active", "1.0.0", [FIRST.code])
     state, recovered = await step(plane, SECOND, revision=f"{REVISION}new", known_version="1.0.0")
     assert (state.reason, state.version, recovered) == ("Active", "1.0.1", [])
+
+
+async def test_code_that_equals_the_new_build_is_not_downloaded(world: World, plane: ControlPlane) -> None:
+    await step(plane, FIRST)
+    with mock.patch.object(GatewayClient, "blob", autospec=True, side_effect=GatewayClient.blob) as download:
+        state, recovered = await step(ControlPlane(world), FIRST)
+    assert (state.reason, recovered, download.call_count) == ("Active", [], 0)
 
 
 async def test_a_lost_build_does_not_overwrite_drift(world: World, plane: ControlPlane) -> None:
