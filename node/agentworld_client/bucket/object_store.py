@@ -33,7 +33,7 @@ _UNREACHABLE = "is unreachable"
 
 ERROR_PATTERNS = (
     (
-        r"^no key|\[Errno",
+        r"^no key|ValueError: no key|\[Errno",
         "has no usable credentials configured",
         "set secretRef to a Secret that contains accessKeyId and secretAccessKey",
     ),
@@ -267,6 +267,8 @@ def _secret_provider(spec: ObjectStoreSpec, secrets: Secrets) -> S3CredentialPro
 
     def credential() -> S3Credential:
         key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
+        if not key_id.isprintable():  # the library panics on a value that is invalid in an HTTP header
+            raise ValueError("no key")
         # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
         # them again, and pick up a rotated key.
         expires_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)

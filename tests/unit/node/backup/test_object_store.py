@@ -297,3 +297,13 @@ async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit
         writer.transport.abort()
         with contextlib.suppress(ConnectionError):
             await writer.wait_closed()
+
+
+@pytest.mark.parametrize("good_reads", [0, 2], ids=["at_the_start", "after_a_rotation"])
+async def test_access_key_with_a_line_break_is_reported(good_reads: int) -> None:
+    values = iter([b"good"] * good_reads)
+    with (
+        pytest.raises(NotAvailable, match="no usable credentials"),
+        open_store(spec("http://127.0.0.1:1"), lambda _: next(values, b"two\nlines"), "aurora") as bucket,
+    ):
+        await bucket.folders()
