@@ -267,13 +267,16 @@ def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
     """
     if observed.membership.in_force is None:
         return
+    missing_links = list(check_party_links(observed.statuses.values(), observed.membership.elsewhere))
     if away := observed.others_away:
         message = (
             f"these validators of other parties are unreachable or behind: {listing(away)}. Ask their administrators"
             " to bring them back online"
         )
+        # Only the first finding is shown, and a missing link matters most while another party is away.
+        message = ". Also, ".join([message, *(link.message for link in missing_links)])
         yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, message)
-    yield from check_party_links(observed.statuses.values(), observed.membership.elsewhere)
+    yield from missing_links
     if risk_message := _joined(risk_warnings(observed.membership.in_force)):
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, risk_message)
 

@@ -55,3 +55,19 @@ async def test_status_names_the_validators_until_they_connect(
     assert "ada-0 and bo-0" in message
     await world.rounds(2)
     assert ada.condition("FaultTolerant")[0] != "PartyUnreachable"
+
+
+async def test_an_absent_party_does_not_hide_a_missing_link(
+    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    report, seen = SharedPoller._report, {"bo-0": RELAYED, "cy-0": MemberSeen(node_id="cy-0")}
+
+    def report_both(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:
+        status: NodeStatus = report(poller, config, genesis)
+        members = tuple(seen.get(member.node_id, member) for member in status.members)
+        return dataclasses.replace(status, members=members, uptime_ms=CONNECT_GRACE_MS)
+
+    monkeypatch.setattr(SharedPoller, "_report", report_both)
+    await world.rounds(2)
+    reason, message = world["ada"].condition("FaultTolerant")
+    assert (reason, "cy-0" in message, "ada-0 and bo-0" in message) == ("OthersAway", True, True)
