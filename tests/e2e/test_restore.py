@@ -18,7 +18,7 @@ from tests.integration.buckets import SECRET, serving
 
 pytestmark = pytest.mark.long
 
-PORT = 9093
+PORT = 9000  # one of the ports that the operator's NetworkPolicy allows
 
 
 @pytest.fixture
