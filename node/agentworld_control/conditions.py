@@ -324,7 +324,7 @@ PARTY_UNREACHABLE = "PartyUnreachable"
 NOT_ADMITTED = "NotAdmitted"
 
 #: The cluster cannot pull an image.
-#: Action: Check the image name, the registry and `spec.image.pullSecrets`.
+#: Action: Check the image name, the registry, and the Helm value `imagePullSecrets` or `spec.image.pullSecrets`.
 IMAGE_PULL_FAILED = "ImagePullFailed"
 
 #: A node keeps crashing.
