@@ -56,7 +56,7 @@ class PacedSocket:
 
     def writable_bytes(self, *, default: int) -> int:
         """Return the size of the next write, or 0 to wait. It is ``default`` if the platform tells no rate."""
-        if self._watched is not None:
+        if self._watched is not None or self._is_closed():
             return 0
         rate = self._bytes_per_second()
         limit = 2 * default if rate is None else unsent_limit(rate)
@@ -67,6 +67,8 @@ class PacedSocket:
 
     def unacknowledged_bytes(self) -> int:
         """Return the bytes that are unsent or on their way, or 0 if the platform does not tell."""
+        if self._is_closed():
+            return 0
         try:
             return int.from_bytes(fcntl.ioctl(self._descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
         except OSError:
@@ -74,7 +76,8 @@ class PacedSocket:
 
     def set_silence_limit(self, seconds: float) -> None:
         """Have the kernel close the connection if the peer acknowledges nothing for this long."""
-        self._set_option("TCP_USER_TIMEOUT", int(1000 * seconds))
+        if not self._is_closed():
+            self._set_option("TCP_USER_TIMEOUT", int(1000 * seconds))
 
     def close(self) -> None:
         """Stop waiting for the socket."""
@@ -82,6 +85,11 @@ class PacedSocket:
             asyncio.get_running_loop().remove_writer(self._watched)
             os.close(self._watched)
             self._watched = None
+
+    def _is_closed(self) -> bool:
+        # After a reset, a TLS transport closes its socket one iteration of the event loop before it tells the stream.
+        # The descriptor may belong to another file by then.
+        return self._socket.fileno() < 0
 
     def _bytes_per_second(self) -> float | None:
         if sys.platform == "linux":

@@ -9,6 +9,7 @@ import ssl
 from collections.abc import AsyncIterator
 
 import pytest
+import uvloop
 
 from agentworld_node.network import handshake, lookup, stream, tls
 from agentworld_node.network.envelopes import add_length_prefix
@@ -122,6 +123,32 @@ async def test_vote_overtakes_a_backlog_and_the_link_counts_it_until_it_is_deliv
     assert [payload for payload in got if len(payload) == 10_000] == batches
     assert two.counters()["dropped_repeats"] == 1
     assert min(one.counters()["received_bytes"], two.counters()["sent_bytes"]) > 6_000_000
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("use", ["write", "set_option"])
+def test_stream_can_be_used_until_it_learns_that_its_socket_is_closed(run, use: str) -> None:
+    async def scenario() -> int:
+        async with group("tls") as nets, asyncio.timeout(PATIENCE):
+            one, two, _ = await pair(nets)
+            sender = two.streams[one.peer_id]
+            tcp_socket = sender._transport.get_extra_info("socket")
+            sender._transport.abort()  # like a reset, this closes the socket before the stream is told
+            late_uses = 0
+            while sender._transport is not None:
+                if tcp_socket.fileno() < 0:
+                    late_uses += 1
+                    if use == "write":
+                        sender.send_to_topic(Kind.GOSSIP, TOPIC, bytes(100_000), identity=late_uses)
+                        sender.flush()
+                    else:
+                        sender._socket.set_silence_limit(late_uses)
+                    assert sender._socket.unacknowledged_bytes() == 0
+                    assert one.peer_id in two.links()
+                await asyncio.sleep(0)
+            return late_uses
+
+    assert run(scenario()) > 0
 
 
 async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_author_is_not(nets: Group) -> None:
