@@ -1,6 +1,6 @@
 """Interpret the Kubernetes nodes on which a World's pods run, and advise the user if a pod waits for a dead one.
 
-Only the kubelet can confirm that a pod has stopped. A pod on a dead node therefore stays Terminating for good, and with
+Only the kubelet can confirm that a pod has stopped. A pod on a dead node therefore stays Terminating forever, and with
 it everything that needs its name or its volume. The operator never forces the deletion itself. It cannot tell a dead
 machine from an unreachable one, on which the validator still signs votes.
 """
@@ -73,4 +73,4 @@ def advise_on_dead_node(pod: Object, node: KubeNode | None, *, now_ms: int, may_
             f" blocks. Keep the disk and the claim, and do not run `kubectl delete node {name}`"
         )
     # The pods of other validators and Worlds may have volumes on that node too.
-    return f"{advice}, or `kubectl delete node {name}` if it is gone for good and none of its volumes is needed"
+    return f"{advice}, or `kubectl delete node {name}` if it will not return and none of its volumes is needed"

@@ -57,7 +57,7 @@ def explanation(harness: Harness) -> str:
 
 
 def hang(harness: Harness, pod: str) -> None:
-    """Make a pod Terminating for good, as on a dead machine."""
+    """Make a pod Terminating forever, as on a dead machine."""
     harness.kube.merge("Pod", pod, {"metadata": {"finalizers": ["example.com/kubelet"]}})
     harness.kube.merge("Pod", pod, {"metadata": {"deletionTimestamp": timestamp(harness.now_ms)}})
 
