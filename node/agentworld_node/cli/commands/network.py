@@ -51,7 +51,8 @@ def _print_peers(report: Mapping[str, Any]) -> None:
     rows = [
         [
             _peer_name(peer),
-            ", ".join(peer["roles"]) or None,
+            # The roles of a party also carry its address and keys, which would push the figures off the screen.
+            ", ".join(role for role in peer["roles"] if "=" not in role) or None,
             "yes" if peer["connected"] else "no",
             _format_figure(peer, "round_trip_ms", "{} ms".format),
             _format_figure(peer, "undelivered_bytes", decimal),

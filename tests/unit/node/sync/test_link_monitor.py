@@ -51,8 +51,9 @@ async def test_a_distant_leader_is_reported_until_its_link_recovers(
 
         status, peers, _ = await report(250)
         assert (status.link_problem, list(find_problems(status, peers))) == ("", [])
+        peers["peers"][0]["roles"] = ["validator", "address=ada.example:4001"]
         _print_peers(peers)
-        assert "250 ms 1.2 kB" in " ".join(capsys.readouterr().out.split())
+        assert "v0 validator yes 250 ms 1.2 kB" in " ".join(capsys.readouterr().out.split())
 
         _, peers, metrics = await report(None)
         assert list(metrics) == ['agentworld_peer_undelivered_bytes{member="v0"}']
