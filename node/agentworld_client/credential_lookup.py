@@ -9,8 +9,10 @@ Token and CA files are read again while the client runs, because Kubernetes upda
 
 from __future__ import annotations
 
+import base64
 import functools
 import ipaddress
+import json
 import logging
 import os
 import re
@@ -20,7 +22,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agentworld_client.credentials import Credentials, find_credentials, find_replacement
-from agentworld_client.links import split_link
+from agentworld_client.links import named_audiences, names_audience, split_link
 from agentworld_client.util.ca_bundle import MAX_BUNDLE_BYTES, create_tls_context, parse_ca_bundle
 from agentworld_client.util.os_errors import reason_of
 from agentworld_client.util.redaction import without_credentials
@@ -214,16 +216,39 @@ class CredentialLookup:
             ca_file = self._environment_ca_file
         if ca_file is not None:
             tls = create_tls_context(ca_file.content(now))
-        token = self._token
-        if token is None:
-            # A share link and a password are credentials of their own. The token of the environment belongs to another
-            # world, so the host of a link must not receive it.
-            has_own_credentials = is_share_link(url) or has_password(url)
-            token = "" if has_own_credentials else registered.token or self._environment_token
-        for value in (token,) if isinstance(token, str) else _tokens_in(token):
-            if value:
+        source = self._token_source(url)
+        must_name_audience = self._token is None and is_share_link(url)
+        for token in (source,) if isinstance(source, str) else _tokens_in(source):
+            if token and must_name_audience and not names_audience(url, _unverified_claim(token, "aud")):
+                _warn_of_other_audience(url)
+                yield Credentials(tls=tls)
+                continue
+            if token:
                 _warn_if_unencrypted(url)
-            yield Credentials(token=value, tls=tls)
+            yield Credentials(token=token, tls=tls)
+
+    def has_token_file(self, url: str) -> bool:
+        """Return whether the token for ``url`` comes from a file, in which another program can replace it."""
+        return isinstance(self._token_source(url), CredentialFile)
+
+    def is_renewal_due(self, url: str) -> bool:
+        """Return whether the token for ``url`` comes from a file and has expired, so that the next one may be late."""
+        source = self._token_source(url)
+        expires_at = None if isinstance(source, str) else _unverified_claim(source.content(time.monotonic()), "exp")
+        return isinstance(expires_at, int | float) and expires_at <= time.time()
+
+    def _token_source(self, url: str) -> str | CredentialFile:
+        if self._credentials is not None:
+            return self._credentials.token
+        if self._token is not None:
+            return self._token
+        # A share link and a password are credentials of their own. The token of the environment usually belongs to
+        # another world, so the host of a link must not receive it.
+        if has_password(url):
+            return ""
+        if is_share_link(url):
+            return self._environment_token if named_audiences(url) else ""
+        return find_credentials(url).token or self._environment_token
 
     @functools.cached_property
     def _environment_token(self) -> str | CredentialFile:
@@ -233,6 +258,16 @@ class CredentialLookup:
     def _environment_ca_file(self) -> CredentialFile | None:
         path = os.environ.get(CA_FILE_VARIABLE, "").strip()
         return _watch(path, parse_ca_bundle, CA_FILE_VARIABLE) if path else None
+
+
+def _unverified_claim(token: str, name: str) -> object:
+    """Return a claim of a JWT without checking its signature, or None if the token has no such claim."""
+    try:
+        _, payload, _ = token.split(".")
+        claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
+    except (ValueError, RecursionError):
+        return None
+    return claims.get(name) if isinstance(claims, dict) else None
 
 
 def _tokens_in(file: CredentialFile) -> Iterator[str]:
@@ -259,6 +294,17 @@ def _warn_if_unencrypted(url: str) -> None:
             "the token is sent to %s without encryption; set spec.gateway.tls in the World, and use https://",
             without_credentials(url),
         )
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_of_other_audience(url: str) -> None:
+    log.warning(
+        "the token in %s or %s is not sent to %s, because its claim aud is not that world's audience; ask the"
+        " organizer for the audience, and get a token for it",
+        TOKEN_VARIABLE,
+        TOKEN_FILE_VARIABLE,
+        without_credentials(url),
+    )
 
 
 def _is_loopback(host: str) -> bool:

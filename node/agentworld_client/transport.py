@@ -132,6 +132,17 @@ class HttpTransport:
         """Record that a gateway has answered a request."""
         self.is_outage_logged, self._has_reached_gateway = False, True
 
+    @property
+    def has_token_file(self) -> bool:
+        """Whether the token comes from a file, in which another program can replace it."""
+        return self._credentials.has_token_file(self.url)
+
+    def awaits_renewal(self, error: AgentWorldError) -> bool:
+        """Return whether a request has failed because the token in a file has expired while the client was running."""
+        return (
+            error.reason == INVALID_TOKEN and self._has_reached_gateway and self._credentials.is_renewal_due(self.url)
+        )
+
     def is_wrong_address(self, error: AgentWorldError, *, failing_seconds: float) -> bool:
         """Return whether a request that has been failing for this long probably has a mistyped URL."""
         return error.reason == NO_ROUTE and not self._has_reached_gateway and failing_seconds > UNKNOWN_ROUTE_SECONDS
@@ -311,7 +322,8 @@ class Retries:
         seconds = max(delay * _JITTER.uniform(0.5, 1.0), error.retry_after_ms / 1000)
         is_too_late = now + seconds > max(self._deadline, transport.paused_at + patience)
         is_wrong_address = transport.is_wrong_address(error, failing_seconds=now + seconds - self._started_at)
-        if is_too_late or is_wrong_address or not self._search.is_retryable(error):
+        is_retryable = self._search.is_retryable(error) or transport.awaits_renewal(error)
+        if is_too_late or is_wrong_address or not is_retryable:
             raise error from error.__cause__
         is_outage = isinstance(error, GatewayUnreachable) or error.code == "not_a_gateway"
         if is_outage and delay >= _WARN_AT_BACKOFF_SECONDS and not transport.is_outage_logged:

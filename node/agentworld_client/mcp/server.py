@@ -463,7 +463,7 @@ def _explain(error: Exception, offered: Collection[str]) -> str:
         # The error's remedy is for the person who runs the server. A model would try to follow it.
         return (
             f"Not done: the world has denied this MCP server access: {quoted_in_full(error.message)}."
-            " Repeating the call will not help. The person who runs the server must check its AGENTWORLD_TOKEN."
+            " Repeating the call will not help until the person who runs the server renews its AGENTWORLD_TOKEN."
         )
     return f"Not done: {quoted_in_full(str(error))}"
 

@@ -14,7 +14,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable, is_denied
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, SECONDS_PER_CHECK, Player
 from agentworld_client.player_requests import WRONG_KEY
 from agentworld_client.transport import MAX_BACKOFF_SECONDS
-from agentworld_core.errors import AgentWorldError, Unsupported, WrongWorld
+from agentworld_core.errors import AgentWorldError, Unauthenticated, Unsupported, WrongWorld
 from agentworld_core.world.state import MAILBOX_EVICTION, ROWS, AgentCount, start_positions
 
 log = logging.getLogger(__name__)
@@ -107,6 +107,7 @@ class WorldWatch:
         """Follow the world indefinitely, through any outage, and await ``changed`` whenever its description changes.
 
         Raises WrongWorld if the gateway starts to serve a different world, and GatewayError if it denies access.
+        A rejected token from a file counts as an outage, because the next token may only be late.
         """
         reported, is_down = self.description, False
         while True:
@@ -116,7 +117,9 @@ class WorldWatch:
                 await self.refresh(wait_s=_LONG_POLL_SECONDS)
                 is_down = False
             except (GatewayError, GatewayUnreachable) as error:
-                if is_denied(error):
+                has_token_file = self.client._transport.has_token_file  # noqa: SLF001 - not public API
+                can_be_renewed = error.code == Unauthenticated.code and has_token_file
+                if is_denied(error) and not can_be_renewed:
                     raise
                 if not is_down:
                     log.warning("lost the connection to the world, and will keep trying: %s", error)

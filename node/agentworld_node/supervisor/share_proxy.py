@@ -31,6 +31,7 @@ import aiohttp
 from aiohttp import web
 
 from agentworld_client.credentials import Endpoint
+from agentworld_client.links import AUDIENCES_PATTERN
 from agentworld_client.player_requests import SIGNATURE_HEADERS
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import (
@@ -70,7 +71,7 @@ YEAR_SECONDS = 365 * 24 * 3600
 # While a guest does not read, the connection to the gateway buffers up to one read from its socket.
 UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
-_LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
+_LINK = re.compile(rf"/invite/(?P<secret>[^/.]*?)(?:{AUDIENCES_PATTERN})?(?:\.[^/]*)?(?P<path>/.*)?")
 # A ticket from a subprotocol is decoded, so it could contain a line break.
 _HEADER_VALUE = re.compile(r"[^\x00-\x1f\x7f]*")
 _LINK_ROLES = {"look": Role.READ, "play": Role.SUBMIT, "player": Role.PLAYER}

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import jwt
 import pytest
 from aiohttp import web
 
@@ -16,7 +18,8 @@ from agentworld_client.credentials import Credentials, register_credentials
 from agentworld_client.errors import GatewayError, OutcomeUnknown
 from agentworld_client.exactly_once import error_results, may_be_committed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.links import split_link
+from agentworld_client.links import add_audiences, split_link
+from agentworld_client.mcp import watch
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
@@ -251,3 +254,74 @@ def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_
     path.write_text(NEW)
     assert [item.token for item in lookup.candidates(url)][-1] == NEW
     assert [item.token for item in lookup.candidates(url)] == [NEW, OLD, NEW]
+
+
+def signed(**claims):
+    return jwt.encode(claims, "k" * 32)
+
+
+def rejected():
+    return web.json_response({"error": Unauthenticated("has expired", reason="invalid_token").as_dict()}, status=401)
+
+
+@pytest.mark.parametrize("fingerprint", ["", "." + "f" * 43])
+@pytest.mark.parametrize(
+    ("token", "is_sent"),
+    [
+        (signed(aud="cup"), True),
+        (signed(aud=[7, "account", "bots"]), True),
+        (signed(aud="another world"), False),
+        (signed(sub="cup"), False),
+        ("eyJhbGciOiJFZERTQSJ9.a.b", False),
+        (NEW, False),
+    ],
+    ids=["audience", "list", "other audience", "no audience", "damaged", "not a JWT"],
+)
+def test_a_share_link_gets_the_token_of_the_environment_only_if_it_names_its_audience(
+    token, is_sent, fingerprint, monkeypatch
+):
+    monkeypatch.setenv("AGENTWORLD_TOKEN", token)
+    link = f"{URL}/invite/secret{fingerprint}"
+    assert chosen(add_audiences(link, ["cup", "bots"])).token == (token if is_sent else "")
+    assert chosen(add_audiences(link, [])).token == ""
+
+
+def test_a_share_link_does_not_get_the_previous_token_of_a_file_if_that_is_for_another_world(tmp_path, monkeypatch):
+    monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", str(path := tmp_path / "token"))
+    path.write_text(signed(aud="another world"))
+    lookup = CredentialLookup([link := add_audiences(f"{URL}/invite/secret", ["cup"])])
+    assert next(lookup.candidates(link)).token == ""
+    path.write_text(signed(aud="cup"))
+    assert {each.token for each in lookup.candidates(link)} == {"", signed(aud="cup")}
+
+
+async def test_a_running_client_waits_for_the_late_renewal_of_an_expired_token(tmp_path):
+    (path := tmp_path / "token").write_text(signed(exp=1))
+
+    async def renew(_):
+        path.write_text(NEW)
+        return rejected()
+
+    script = (rejected(), OK, rejected(), renew, OK)
+    async with scripted(*script) as gateway, GatewayClient(gateway.url, token_file=path) as client:
+        with pytest.raises(GatewayError, match="has expired"):
+            await client.status()  # a command with a stale token file must fail at once
+        await client.status()
+        await client.status()
+    assert gateway.authorizations[-1] == f"Bearer {NEW}"
+
+
+@pytest.mark.parametrize(("source", "last_error"), [("token_file", "unauthorized"), ("token", "unauthenticated")])
+async def test_an_mcp_server_outlasts_a_rejected_token_only_if_it_comes_from_a_file(
+    source, last_error, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(watch, "MAX_BACKOFF_SECONDS", 0)
+    (path := tmp_path / "token").write_text(OLD)
+    arguments = {source: path if source == "token_file" else OLD}
+    script = (rejected(), rejected(), refusal(403, "unauthorized", retryable=False))
+    async with scripted(*script) as gateway, GatewayClient(gateway.url, **arguments) as client:
+        world = watch.WorldWatch([SimpleNamespace(id="ada", client=client)])
+        world.players.clear()
+        with pytest.raises(GatewayError) as caught:
+            await world.follow(lambda: asyncio.sleep(0))
+    assert caught.value.code == last_error
