@@ -23,6 +23,9 @@ from agentworld_core.ids import ID_GRAMMAR, id_like, is_id
 TICKET_ISSUER = "agent-world"
 """The claim ``iss`` of every ticket. It is not a URL, so no provider can have it."""
 CLOCK_SKEW_MS = 60_000
+_UNDATED_TICKET_LIFETIME_MS = 30 * 86_400_000
+"""The lifetime of the tickets of release 0.3.0, which have no claim ``iat``."""
+_MAX_SECONDS = 2**40
 _PROVIDER_ID = re.compile("u-[0-9a-f]{32}")
 _SPACE_SEPARATED_CLAIMS = ("scope", "scp")
 
@@ -35,6 +38,8 @@ class PlayerGrant:
     not_before_ms: int
     expires_at_ms: int
     is_ticket: bool
+    issued_at_ms: int = 0
+    """When the token was issued, or 0 if the token does not say."""
 
     def check_time(self, now_ms: int) -> None:
         """Raise Unauthenticated unless the token is valid now, allowing for clocks that differ."""
@@ -78,19 +83,29 @@ def read_grant(claims: Mapping[str, Any]) -> PlayerGrant:
     if is_ticket and (not is_id(subject) or _PROVIDER_ID.fullmatch(subject)):
         raise invalid_token_error("does not name a valid agent ID", is_ticket=True)
 
-    def read_time_ms(name: str, default: int | None) -> int:
-        seconds = claims.get(name, default)
-        is_number = type(seconds) is int or (type(seconds) is float and math.isfinite(seconds))
-        if seconds is None or not is_number:
+    def require_time_ms(name: str, default: int | None) -> int:
+        time_ms = _parse_time_ms(claims.get(name, default))
+        if time_ms is None:
             raise invalid_token_error(f"has no valid claim {name}", is_ticket=is_ticket)
-        return int(seconds) * 1000
+        return time_ms
 
+    expires_at_ms, issued_at_ms = require_time_ms("exp", None), _parse_time_ms(claims.get("iat"))
+    if issued_at_ms is None and is_ticket:
+        issued_at_ms = max(expires_at_ms - _UNDATED_TICKET_LIFETIME_MS, 0)
     return PlayerGrant(
         agent_id=subject if is_ticket else provider_agent_id(claims["iss"], subject),
-        not_before_ms=read_time_ms("nbf", 0),
-        expires_at_ms=read_time_ms("exp", None),
+        not_before_ms=require_time_ms("nbf", 0),
+        expires_at_ms=expires_at_ms,
         is_ticket=is_ticket,
+        issued_at_ms=issued_at_ms or 0,
     )
+
+
+def _parse_time_ms(seconds: object) -> int | None:
+    """Convert a time claim, which may have a fraction, to milliseconds. Return None if it is not a number."""
+    if type(seconds) is int or (type(seconds) is float and math.isfinite(seconds)):
+        return round(min(max(seconds, 0), _MAX_SECONDS) * 1000)
+    return None
 
 
 def check_required_claims(claims: Mapping[str, Any], required: Mapping[str, str]) -> None:
