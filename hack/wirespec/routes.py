@@ -22,7 +22,7 @@ from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.action_socket import MAX_MESSAGE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
 from agentworld_node.consensus import omissions, validator
-from agentworld_node.gateway import gateway
+from agentworld_node.gateway import gossip_admission
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.membership import draft_exchange, service
 from agentworld_node.membership.revocation_sync import CHECKPOINT_LIMIT
@@ -48,7 +48,7 @@ class Route:
 
 ROUTES: dict[str, tuple[Route, ...]] = {
     "actions": (
-        Route(GOSSIP, "`aw.<world>.action`", gateway.MESSAGE_LIMIT),
+        Route(GOSSIP, "`aw.<world>.action`", gossip_admission.MESSAGE_LIMIT),
         Route(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),
     ),
     "action_origins": (Route(GOSSIP, "`aw.<world>.action.origins`", origins.MAX_MESSAGE_BYTES),),

@@ -29,7 +29,6 @@ from agentworld_core.ledger.dispute_notices import (
 )
 from agentworld_core.ledger.disputes import is_next_beat
 from agentworld_core.ledger.execution_report import ExecutionReport, create_report
-from agentworld_core.messages import Directory
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.omissions import OmissionExchange, identify_author
 from agentworld_node.ledger.ledger import Ledger
@@ -68,13 +67,9 @@ class DisputeExchange:
         tasks.create_task(self._review_forever(), name="disputes")
         tasks.create_task(self._report_forever(), name="execution-reports")
 
-    @property
-    def _directory(self) -> Directory:
-        return self.ledger.directory_at(self.ledger.height + 1)
-
     def _receive(self, peer_id: str, payload: bytes) -> bool:
         try:
-            author_id = identify_author(self._directory, peer_id)
+            author_id = identify_author(self.ledger.next_directory(), peer_id)
             if schema_table().get(schema_number(payload) or 0) is DisputeNotice:
                 self._count_notice(author_id, decode(DisputeNotice, payload, limit=MAX_MESSAGE_BYTES))
             else:
@@ -128,7 +123,9 @@ class DisputeExchange:
 
     def _count_notice(self, author_id: str, notice: DisputeNotice) -> None:
         """Count a validator's notice, and set aside or postpone the work for which it completes a quorum."""
-        settled = self._tracker.notices.receive(monotonic_ms(), notice, author_id=author_id, directory=self._directory)
+        settled = self._tracker.notices.receive(
+            monotonic_ms(), notice, author_id=author_id, directory=self.ledger.next_directory()
+        )
         for subject, sides in settled.items():
             if isinstance(subject, str):
                 problem = f"action {subject} was set aside: {describe_dispute('its result', sides)}; {REMEDY}"

@@ -37,7 +37,7 @@ class LinkObserver:
 
     def observe(self) -> LinksObserved | None:
         """Return the current state of the links, or None if the last observation is still recent."""
-        now_ms, directory = monotonic_ms(), self._directory()
+        now_ms, directory = monotonic_ms(), self.ledger.next_directory()
         if now_ms - self._observed_ms < OBSERVE_INTERVAL_MS or len(directory.members) == 1:
             return None
         self._observed_ms = now_ms
@@ -53,12 +53,12 @@ class LinkObserver:
 
     def is_receiving_from(self, member_id: str) -> bool:
         """Return whether a message of this member has arrived in part, and the member has not fallen silent."""
-        link = self._live_links(self._directory()).get(member_id)
+        link = self._live_links(self.ledger.next_directory()).get(member_id)
         return link is not None and link.is_receiving
 
     def is_absent(self, member_id: str) -> bool:
         """Return whether a member is known to be gone or behind."""
-        return member_id in self._absent_members(self._directory())
+        return member_id in self._absent_members(self.ledger.next_directory())
 
     def _absent_members(self, directory: Directory) -> frozenset[str]:
         """Return the members that are known to be gone or behind.
@@ -71,9 +71,6 @@ class LinkObserver:
             for member in self.presence.members(exclude=self.node_id)
             if not member.in_step and member.node_id in identified and (member.height > 0 or not member.connected)
         )
-
-    def _directory(self) -> Directory:
-        return self.ledger.chain.directory_at(self.ledger.chain.next_height)
 
     def _live_links(self, directory: Directory) -> dict[str, Link]:
         links = self.network.links()

@@ -90,7 +90,7 @@ class VoteReportExchange:
         recovery = self.engine.recovery
         if recovery is None or recovery.state is not RecoveryState.WAITING:
             return None
-        directory = self.ledger.directory_at(self.ledger.chain.next_height)
+        directory = self.ledger.next_directory()
         if find_member(directory, self.engine.settings.validator_id or "") is None:
             return None  # a candidate must become ready before it is admitted
         if not recovery.peers_asked:

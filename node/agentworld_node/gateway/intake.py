@@ -22,7 +22,7 @@ R = TypeVar("R")
 
 
 class Request(NamedTuple, Generic[R]):
-    """The actions that a client has sent together. See ``GatewayRole.submit_soon``."""
+    """The actions that a client has sent together. See ``ClientAdmission.submit_soon``."""
 
     actions: Sequence[ActionEnvelope]
     source: str

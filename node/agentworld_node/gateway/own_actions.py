@@ -27,10 +27,10 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
+from agentworld_core.consensus.links import value_of_quorum
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy
 from agentworld_core.ids import topic
-from agentworld_core.membership.directory import is_quorum
 from agentworld_core.messages import ActionEnvelope, Actions, Directory
 from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, PendingAction
 from agentworld_core.ordering.origins import BACKLOG_NOTICE, OriginAnnouncer
@@ -261,18 +261,16 @@ class OwnActions:
 
         If no quorum is connected, return the lowest value of the receivers. Without any, the value is unlimited.
         """
-        values = sorted(((measure(peer), peer_id) for peer_id, peer in self._receivers.items()), reverse=True)
+        values = {peer_id: measure(peer) for peer_id, peer in self._receivers.items()}
         if not values:
             return MAX_WINDOW_BYTES
-        if values[0][0] != values[-1][0]:
-            directory = self._directory()
-            member_ids = {member.peer_id: member.member_id for member in directory.members}
-            reached = {member_ids.get(self._network.peer_id, "")}
-            for value, peer_id in values:
-                reached.add(member_ids.get(peer_id, ""))
-                if is_quorum(directory, reached):
-                    return value
-        return values[-1][0]
+        lowest, highest = min(values.values()), max(values.values())
+        if lowest == highest:
+            return lowest
+        values[self._network.peer_id] = highest
+        directory = self._directory()
+        shortfalls = {member.member_id: highest - values.get(member.peer_id, lowest) for member in directory.members}
+        return highest - value_of_quorum(directory, shortfalls)
 
     def _leader_deadline(self) -> float:
         return next(iter(self._leader_only.values()))[1] if self._leader_only else math.inf

@@ -340,6 +340,11 @@ class Ledger:
         """
         return self.chain.directory_at(height)
 
+    def next_directory(self) -> Directory:
+        """Return the membership directory that is active for the next block."""
+        chain = self.chain
+        return chain.directory_at(chain.next_height)
+
     def block(self, height: int) -> WorldBlock | None:
         """Return the block at a height without decoding its batch, or None if this node does not have it."""
         row = self._row_at(height)

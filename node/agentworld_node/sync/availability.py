@@ -9,7 +9,6 @@ from agentworld_client.status import MAX_MISSED_BLOCKS
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import is_quorum
-from agentworld_core.messages import Directory
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
@@ -60,7 +59,7 @@ class Availability:
             return None
         if not self._timer.was_ready and self.ledger.height == 0:
             return None
-        return describe_outage(self._directory(), self._running_members())
+        return describe_outage(self.ledger.next_directory(), self._running_members())
 
     def serves_without_quorum(self) -> bool:
         """Return whether the node should get requests although it has a ``contact_problem``."""
@@ -77,15 +76,12 @@ class Availability:
         has_lost_quorum = self._has_had_quorum and not self.revocations_synced.is_set()
         if self.contact_problem() is None and not has_lost_quorum:
             return Contact.JOINED
-        return Contact.APART if is_quorum(self._directory(), self._running_members()) else Contact.SILENT
+        return Contact.APART if is_quorum(self.ledger.next_directory(), self._running_members()) else Contact.SILENT
 
     def _running_members(self) -> list[str]:
         refusing = {refusal.refusing_id for refusal in self.network.refusals()}
         return [
             member.member_id
-            for member in self._directory().members
+            for member in self.ledger.next_directory().members
             if member.peer_id in refusing or self.sync.presence.is_alive(member)
         ]
-
-    def _directory(self) -> Directory:
-        return self.ledger.directory_at(self.ledger.chain.next_height)

@@ -294,7 +294,7 @@ class HistoryFetcher:
         block_hashes = {
             block_hash for block_hash in map(self.ledger.block_hash, (first, last)) if block_hash is not None
         }
-        members = self.ledger.directory_at(self.ledger.chain.next_height).members
+        members = self.ledger.next_directory().members
         storage_peer_ids = {member.peer_id for member in members if "storage" in member.roles}
         if self.content.requester.network.peer_id in storage_peer_ids:
             # The membership directory still lists this node as a storage node, so other nodes rely on it. Two such

@@ -17,7 +17,6 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.parties import party_of
-from agentworld_core.messages import Directory
 from agentworld_core.world.actions import MAX_CLOCK_AHEAD_MS
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
@@ -116,7 +115,7 @@ class ClockMonitor:
             return None
         limit_ms = min(-MAX_SKEW_MS, earliest_clock_ms - unix_ms())
         refusing = {name: offset for name, offset in self.offsets_ms().items() if offset < limit_ms}
-        directory = self._directory()
+        directory = self._ledger.next_directory()
         # A single peer can lie about its time, and so can a single party with all of its validators. Neither must be
         # able to make this gateway refuse all actions.
         parties = {party_of(member) or member.member_id for member in directory.members if member.member_id in refusing}
@@ -131,14 +130,13 @@ class ClockMonitor:
             remedy=f"{REMEDY}, then submit it again",
         )
 
-    def _directory(self) -> Directory:
-        return self._ledger.chain.directory_at(self._ledger.chain.next_height)
-
     async def _measure_forever(self) -> None:
         while True:
             connected, now_ms = set(self._network.connected()), monotonic_ms()
             peers = {
-                member.member_id: member.peer_id for member in self._directory().members if member.peer_id in connected
+                member.member_id: member.peer_id
+                for member in self._ledger.next_directory().members
+                if member.peer_id in connected
             }
             # A validator is measured again without delay when it reconnects, and when the local clock was set.
             outdated = {name for name, sample in self._samples.items() if not sample.is_valid()}

@@ -42,6 +42,7 @@ from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.mempool_file import MempoolFile
 from agentworld_node.gateway.own_actions import OwnActions
+from agentworld_node.gateway.pool import ActionPool
 from agentworld_node.gateway.repeats import MAX_REPEAT_ACTIONS, Repeats
 from agentworld_node.gateway.send_window import MAX_WINDOW_BYTES, SendWindow
 from agentworld_node.gateway.waiters import CommitWaiters
@@ -202,16 +203,16 @@ def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
 
 def acknowledge_before_commit(patch: pytest.MonkeyPatch) -> None:
     """Report pending actions as committed."""
-    known = GatewayRole._lookup
+    known = ActionPool.lookup
 
-    def boasting(self: GatewayRole, action_id: str) -> Receipt | PendingAction | None:
+    def boasting(self: ActionPool, action_id: str) -> Receipt | PendingAction | None:
         entry = known(self, action_id)
         if not isinstance(entry, PendingAction):
             return entry
         height, none = self.ledger.height + 1, {"position": 0, "code": "", "message": "", "first_event_id": 0}
         return Receipt(action_id=action_id, height=height, ok=True, event_count=0, **none)
 
-    patch.setattr(GatewayRole, "_lookup", boasting)
+    patch.setattr(ActionPool, "lookup", boasting)
 
     async def wait(_self: CommitWaiters, _action_ids: Sequence[str], *, seconds: float) -> None:
         """Return immediately, as if all actions were finalized."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from agentworld_client.submit import Agent
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.messages import ActionEnvelope, Receipt
-from agentworld_node.gateway.gateway import Accepted, SubmitResult
+from agentworld_node.gateway.client_admission import Accepted, SubmitResult
 from agentworld_node.node import Node
 from tests.unit.node.material import WORLD, signer
 

@@ -28,7 +28,7 @@ from agentworld_core.world.modules.apply import split_artifact
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_core.world.state import AGENT_KEYS, MAX_PROTOCOL_VERSION
-from agentworld_node.gateway.gateway import Accepted, SubmitResult
+from agentworld_node.gateway.client_admission import Accepted, SubmitResult
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.clients import Client

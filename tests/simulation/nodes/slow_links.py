@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from agentworld_client.submit import Agent
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, BlockBundle
-from agentworld_node.gateway.gateway import Accepted
+from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.clients import ANSWER_SECONDS, Client

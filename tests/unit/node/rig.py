@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+
+import pytest
 
 from agentworld_core.messages import BlockBundle, Equivocation
 from agentworld_core.ordering.deferred import DeferredActions
@@ -14,6 +16,7 @@ from agentworld_core.peer_scores import PeerScores
 from agentworld_node.action_verifier import ActionVerifier
 from agentworld_node.consensus.executor import WaitingDirectory
 from agentworld_node.consensus.priority import ExecutionPriority
+from agentworld_node.gateway import client_admission, gateway, gossip_admission, pool
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.keyring import KeyDir, NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
@@ -165,3 +168,10 @@ async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
 
 class _CancelTasks(Exception):
     """Raised inside a rig's task group to cancel its tasks."""
+
+
+def set_gateway_clock(monkeypatch: pytest.MonkeyPatch, name: str, clock: Callable[[], int]) -> None:
+    """Replace ``monotonic_ms`` or ``unix_ms`` in the modules that admit actions and let them expire."""
+    for module in (gateway, pool, client_admission, gossip_admission):
+        if hasattr(module, name):
+            monkeypatch.setattr(module, name, clock)

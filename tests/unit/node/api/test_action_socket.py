@@ -175,7 +175,7 @@ class TestOrder:
         route, (registration, first, second) = await gate.open(), life(agent("ada"), 2)
         await route.ask(registration)
         errors = [Busy("is full")]
-        monkeypatch.setattr(gate.node.gateway, "check_timestamp", lambda _: errors.pop() if errors else None)
+        monkeypatch.setattr(gate.node.gateway.policy, "check_timestamp", lambda _: errors.pop() if errors else None)
         go_on = gate.stall_intake()
         asking = asyncio.create_task(route.ask(first, second))
         (socket,) = gate.running.server.app[ACTION_SOCKETS].open
@@ -318,7 +318,7 @@ class TestResources:
         await gate.start()
         route, other, (action,) = await gate.open(), await gate.open(), life(agent("ada"))
         with monkeypatch.context() as patch:
-            patch.setattr(gate.node.gateway, "check_timestamp", lambda _: 1 / 0)
+            patch.setattr(gate.node.gateway.policy, "check_timestamp", lambda _: 1 / 0)
             with pytest.raises(TurnedAway, match="1011"):
                 await route.ask(action)
         assert "ZeroDivisionError" in caplog.text

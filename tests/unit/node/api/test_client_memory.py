@@ -277,7 +277,7 @@ async def test_a_flood_of_actions_from_clients_that_do_not_read_is_bounded(
     monkeypatch.setattr(action_socket, "MAX_ARRIVING_BYTES", MIB // 2)
     (registration,), go_on, loop = create_objects(0), asyncio.Event(), asyncio.get_running_loop()
     await committed(http, registration)
-    monkeypatch.setattr(node.node.gateway._intake, "_wait_until_free", go_on.wait)
+    monkeypatch.setattr(node.node.gateway.clients._intake, "_wait_until_free", go_on.wait)
     body = encode(registration if kind == "small" else dataclasses.replace(registration, payload_cbor=bytes(60_000)))
     opening, message = (b"", post(body)) if route == "http" else (HANDSHAKE, masked_frame(body))
     count, data = (400, message[:-1]) if kind == "unfinished" else (CLIENTS, message * (MIB // len(message)))

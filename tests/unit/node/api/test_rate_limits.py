@@ -15,7 +15,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_node.api import rate_limits
-from agentworld_node.gateway import gateway
+from agentworld_node.gateway import client_admission
 from tests.unit.node.material import registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, get
 
@@ -163,7 +163,7 @@ async def test_per_agent_limit_is_charged_only_for_valid_signatures(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [1_000_000]
-    monkeypatch.setattr(gateway, "monotonic_ms", lambda: now[0])
+    monkeypatch.setattr(client_admission, "monotonic_ms", lambda: now[0])
     alone.material.write_settings({"gateway": {"actionsPerAgent": 2}})
     (node,) = await alone.start("g0")
     (ada, bob), (first, other) = registrations(2)

@@ -19,7 +19,7 @@ from agentworld_core.messages import ActionEnvelope, WorldBlock
 from agentworld_core.ordering import deferred as deferred_module
 from agentworld_node.consensus import previews
 from agentworld_node.consensus.executor import MIN_PREVIEW_ACTIONS
-from agentworld_node.gateway import gateway as gateway_module
+from agentworld_node.gateway import gossip_admission
 from agentworld_node.node import Node
 from tests.unit.node.consensus.test_validator import refused, shorten_timeouts
 from tests.unit.node.material import WORLD, Material, registrations
@@ -63,7 +63,7 @@ class BusyWorld:
 async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BusyWorld]:
     # Disable the timers that admit deferred actions, so that the tests show that the other triggers are enough.
     monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
-    monkeypatch.setattr(gateway_module, "DEFERRED_POLL_SECONDS", 600)
+    monkeypatch.setattr(gossip_admission, "DEFERRED_POLL_SECONDS", 600)
     monkeypatch.setattr(previews, "MISSING_ACTION_RETRIES", 3000)
     async with memory_world(Material(tmp_path, others=["g0"])) as world:
         leader = world.nodes[await eventually(world.writer, what="a writer")].node

@@ -22,6 +22,7 @@ from agentworld_core.messages import Actions
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from agentworld_node.consensus import beat_timer
 from agentworld_node.gateway import gateway as gateway_module
+from agentworld_node.gateway import gossip_admission
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.node.consensus.test_validator import shorten_timeouts
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
@@ -89,7 +90,7 @@ async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(t
 
 
 async def test_a_resubmitted_failing_action_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 100)
+    monkeypatch.setattr(gossip_admission, "LATE_COPY_MS", 100)
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.2)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         action = ada.act("job.run", {"fail": True})
@@ -106,13 +107,13 @@ async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(
 
     By then, the sender has already been told that the action failed.
     """
-    monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 600_000)
+    monkeypatch.setattr(gossip_admission, "LATE_COPY_MS", 600_000)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         failing, other = ada.act("job.run", {"fail": True}), agent("bob").act("agent.register", {"position": [0, 0]})
         await client.submit([failing], wait=True)
         follower = next(world.nodes[name].node for name in world.material.validators if name != world.writer())
         await eventually(lambda: follower.omissions.action_problem)
-        await follower.gateway._process_gossip([("a-gateway", encode(Actions((failing, other))))])
+        await follower.gateway.gossip._process_gossip([("a-gateway", encode(Actions((failing, other))))])
         assert [entry.action for entry in follower.mempool] == [other]
 
 

@@ -16,8 +16,8 @@ from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering import deferred as deferred_module
 from agentworld_core.ordering.deferred import BUSY_ACTIONS, STALL_MS, DeferredActions, GossipedAction
 from agentworld_core.ordering.mempool import MempoolLimits, NonceContested, PendingAction
-from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway.gateway import Accepted
+from agentworld_node.gateway import gossip_admission
+from agentworld_node.gateway.client_admission import Accepted
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck
 from tests.unit.node.rig import Rig, rig
@@ -47,7 +47,7 @@ class Follower:
         await self.it.apply(self.it.chain.bundles[-1])
 
     async def hear(self, *actions: ActionEnvelope, peer_id: str = "peer-x") -> None:
-        await self.gateway._process_gossip([(peer_id, encode(Actions(actions)))])
+        await self.gateway.gossip._process_gossip([(peer_id, encode(Actions(actions)))])
 
     @property
     def pooled(self) -> list[ActionEnvelope]:
@@ -58,7 +58,7 @@ class Follower:
 async def follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Follower]:
     monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
     monkeypatch.setattr(deferred_module, "MAX_AGE_MS", 600_000)
-    monkeypatch.setattr(gateway_module, "DEFERRED_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(gossip_admission, "DEFERRED_POLL_SECONDS", 0.01)
     async with rig(tmp_path) as it:
         made = Follower(it)
         await made.commit(*map(register, AGENTS))
@@ -78,7 +78,7 @@ async def test_actions_committed_while_deferred_are_never_verified(follower: Fol
 async def test_deferred_actions_enter_the_mempool_in_order(
     follower: Follower, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
-    monkeypatch.setattr(gateway_module, "DEFERRED_CHUNK", 2)
+    monkeypatch.setattr(gossip_admission, "DEFERRED_CHUNK", 2)
     waiting = [register("new"), move("new"), move("a1", 2), move("a0", 2), move("a1", 3)]
     await follower.hear(*waiting[:3])
     await follower.hear(*waiting[3:], peer_id="peer-y")
@@ -185,7 +185,7 @@ async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(foll
 async def test_a_late_copy_of_an_action_that_was_set_aside_is_not_deferred(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 600_000)
+    monkeypatch.setattr(gossip_admission, "LATE_COPY_MS", 600_000)
     failing = move("a0")
     follower.gateway.set_aside(failing.action_id, SetAside(Omission(failing.action_id, None, True), "a"))
     await follower.hear(failing)
@@ -205,7 +205,7 @@ async def test_a_forged_action_gets_its_peer_banned_and_is_never_reported(follow
     with pytest.raises(NotFound):
         await follower.gateway.receipt(move("a0").action_id)
     assert follower.it.refused("action") == {"invalid_signature": 1}
-    assert not follower.gateway._on_gossip("peer-x", b"")
+    assert not follower.gateway.gossip._on_gossip("peer-x", b"")
 
 
 @pytest.mark.parametrize("forgery", [forged(move("a0")), forged(move("a0", x=2))], ids=["same id", "same nonce"])

@@ -15,7 +15,8 @@ from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits, agent_source
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue, repeats
-from agentworld_node.gateway.gateway import Accepted, GatewayRole
+from agentworld_node.gateway.client_admission import Accepted
+from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.mempool_file import MempoolFile
 from tests.unit.core.world.agents import register
@@ -37,7 +38,7 @@ async def gateway_and_validator(folder: Path, *, has_players: bool = False) -> A
     async with rig(folder / "gateway") as gateway, rig(folder / "validator") as validator:
         validator.mempool.limits = MempoolLimits(max_per_source=64)
         validator.mempool.batch_limits = BatchLimits(max_actions=8)
-        validator.gateway().has_players = lambda: has_players
+        validator.gateway().gossip.has_players = lambda: has_players
         role = dataclasses.replace(gateway.gateway(), network=await validator.peer("peer-gateway"))
         yield role, validator
 

@@ -27,15 +27,21 @@ from agentworld_core.ordering.mempool import LARGE_GAP_WAIT_MS, PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
-from agentworld_node.gateway import deduplicator, gossip_queue, key_changes, own_actions, repeats
+from agentworld_node.gateway import (
+    deduplicator,
+    gossip_queue,
+    key_changes,
+    own_actions,
+    repeats,
+)
 from agentworld_node.gateway import gateway as gateway_module
+from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.gateway.deduplicator import Deduplicator
-from agentworld_node.gateway.gateway import Accepted
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, commit_agent_keys
 from tests.unit.core.world.agents import action, register, rekey, signer
-from tests.unit.node.rig import Rig, rig
+from tests.unit.node.rig import Rig, rig, set_gateway_clock
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 
@@ -117,10 +123,10 @@ class TestKeyChanges:
             gateway = it.gateway()
             await it.apply(key_change.bundles[0])
             stranger = action("ada", "agent.move", {"to": [1, 1]}, 0, key="eve")
-            await gateway._process_gossip([("peer", encode(Actions((stranger, self.NEW[0]))))])
+            await gateway.gossip._process_gossip([("peer", encode(Actions((stranger, self.NEW[0]))))])
             assert len(it.mempool) == 0
             await it.apply(key_change.bundles[1])
-            await gateway._process_gossip([("peer", encode(Actions(self.NEW[1:])))])
+            await gateway.gossip._process_gossip([("peer", encode(Actions(self.NEW[1:])))])
             assert tuple(entry.action for entry in it.mempool) == self.NEW
 
     async def test_the_first_action_of_the_new_key_waits_for_lower_nonces(
@@ -529,7 +535,7 @@ class TestAcceptanceTime:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain, now = Chain(), [1234]
-        monkeypatch.setattr(gateway_module, "unix_ms", lambda: now[0])
+        set_gateway_clock(monkeypatch, "unix_ms", lambda: now[0])
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
             role = it.gateway()
@@ -548,7 +554,7 @@ class TestAcceptanceTime:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         now = [1234]
-        monkeypatch.setattr(gateway_module, "unix_ms", lambda: now[0])
+        set_gateway_clock(monkeypatch, "unix_ms", lambda: now[0])
         async with rig(tmp_path) as it:
             role = it.gateway()
             await send(await it.peer("peer-gateway"), register("ada"))

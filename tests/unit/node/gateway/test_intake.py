@@ -14,7 +14,8 @@ from agentworld_core.errors import Busy, InvalidSignature, NotAvailable, Unautho
 from agentworld_core.messages import Actions
 from agentworld_core.ordering.deferred import BUSY_ACTIONS
 from agentworld_node.gateway import intake, own_actions
-from agentworld_node.gateway.gateway import MAX_SHARING_ACTIONS, Accepted, GatewayRole
+from agentworld_node.gateway.client_admission import MAX_SHARING_ACTIONS, Accepted
+from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.intake import Intake, Request
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import TOPIC, HeldCheck, listen
@@ -67,18 +68,18 @@ async def test_a_forged_registration_does_not_admit_the_action_of_another_reques
         assert (type(first), type(second)) == (InvalidSignature, Unauthorized)
 
 
-@pytest.mark.parametrize("stage", ["_check_unseen", "_add_to_mempool"])
+@pytest.mark.parametrize("stage", ["check_unseen", "add"])
 async def test_an_unexpected_exception_fails_only_the_request_that_caused_it(tmp_path: Path, stage: str) -> None:
     async with rig(tmp_path) as it:
         role = await start_gateway(it)
-        original = getattr(role, stage)
+        original = getattr(role._pool, stage)
 
         def crash(given: Any, *arguments: Any, **options: Any) -> Any:
             if NEWCOMERS[1] in (given if isinstance(given, list) else [given]):
                 raise ZeroDivisionError
             return original(given, *arguments, **options)
 
-        setattr(role, stage, crash)
+        setattr(role._pool, stage, crash)
         outcomes = await asyncio.gather(*(role.submit([one]) for one in NEWCOMERS[:3]), return_exceptions=True)
         assert [type(outcome) for outcome in outcomes] == [list, ZeroDivisionError, list]
         assert [entry.action for entry in it.mempool] == [NEWCOMERS[0], NEWCOMERS[2]]
@@ -157,7 +158,7 @@ class TestLeaderFirst:
     async def start(self, it: Rig):
         """Return the gateway, and the actions that the leader and another node hear. The agent ada is registered."""
         role = await start_gateway(it)
-        role.steady_leader = lambda: "peer-a"
+        role.policy.steady_leader = lambda: "peer-a"
         it.chain.commit(register("ada"))
         await it.apply(*it.chain.bundles)
         leader = await it.peer("peer-a")
@@ -188,7 +189,7 @@ class TestLeaderFirst:
         async with rig(tmp_path) as it:
             role, leader, other = await self.start(it)
             await role.submit(MOVES[:1], will_wait=True)
-            role.steady_leader = lambda: {"other leader": "peer-b", "no leader": None}.get(reason, "peer-a")
+            role.policy.steady_leader = lambda: {"other leader": "peer-b", "no leader": None}.get(reason, "peer-a")
             await role.submit(later, will_wait=reason != "no wait")
             if reason == "node stops":
                 await cancel_task("gossip-actions")
@@ -202,7 +203,7 @@ class TestLeaderFirst:
                 it.chain.commit(*(register(f"b{number}") for number in range(BUSY_ACTIONS)))
                 await it.apply(it.chain.bundles[-1])
             else:
-                role.steady_leader = lambda: "peer-gone"
+                role.policy.steady_leader = lambda: "peer-gone"
             await role.submit(MOVES[:1], will_wait=True)
             await eventually(lambda: other == MOVES[:1])
 

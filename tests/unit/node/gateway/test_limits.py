@@ -20,13 +20,13 @@ from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
 from agentworld_node.action_verifier import MAX_DEFAULT_WORKERS, worker_count
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway.gateway import Accepted
+from agentworld_node.gateway.client_admission import Accepted
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import listen, send
 from tests.unit.node.material import registrations
-from tests.unit.node.rig import rig
+from tests.unit.node.rig import rig, set_gateway_clock
 from tests.unit.node.running import MemoryWorld
 from tests.waiting import eventually
 
@@ -76,8 +76,8 @@ class TestExpiry:
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         now = [1_000_000]
-        monkeypatch.setattr(gateway_module, "monotonic_ms", lambda: now[0])
-        monkeypatch.setattr(gateway_module, "unix_ms", lambda: now[0])
+        set_gateway_clock(monkeypatch, "monotonic_ms", lambda: now[0])
+        set_gateway_clock(monkeypatch, "unix_ms", lambda: now[0])
         chain = Chain()
         async with rig(tmp_path, chain) as it:
             it.mempool.limits = MempoolLimits(expiry_ms=60_000)
@@ -138,7 +138,7 @@ class TestWorkers:
     async def test_results_keep_the_request_order_with_any_number_of_threads(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers: int, count: int
     ) -> None:
-        monkeypatch.setattr(gateway_module, "unix_ms", lambda: 1234)
+        set_gateway_clock(monkeypatch, "unix_ms", lambda: 1234)
         kinds: list[tuple[Callable[[str], ActionEnvelope], type[AgentWorldError] | None]] = [
             (register, None),
             (wrong, InvalidSignature),

@@ -20,7 +20,7 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.rig import rig
+from tests.unit.node.rig import rig, set_gateway_clock
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
@@ -208,7 +208,7 @@ async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = pool_file(tmp_path)
-    monkeypatch.setattr(gateway_module, "unix_ms", lambda: 1234)
+    set_gateway_clock(monkeypatch, "unix_ms", lambda: 1234)
     async with rig(tmp_path / "one") as it:
         role = it.gateway()
         await role.submit([register("ada")], source="192.0.2.1")
@@ -222,7 +222,7 @@ async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
     assert 5_000 <= bob.waited_ms < 65_000
     assert ada.accepted_at_ms == 1234
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
-    monkeypatch.setattr(gateway_module, "unix_ms", lambda: 5678)
+    set_gateway_clock(monkeypatch, "unix_ms", lambda: 5678)
     async with rig(tmp_path / "two") as it:
         role = it.gateway()
         await keeper(role, file).restore()

@@ -20,13 +20,13 @@ from agentworld_core.ordering.mempool import (
     MempoolLimits,
 )
 from agentworld_core.ordering.origins import BACKLOG_NOTICE
+from agentworld_node.gateway import client_admission, intake, overflow
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import intake, overflow
 from agentworld_node.gateway.own_actions import GOSSIP_PAUSE_SECONDS
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck, listen, send
-from tests.unit.node.rig import Rig, rig
+from tests.unit.node.rig import Rig, rig, set_gateway_clock
 from tests.waiting import eventually
 
 EARLIER, LATER = (action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in (1, 2))
@@ -35,7 +35,7 @@ EARLIER, LATER = (action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce i
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     clock = SimpleNamespace(ms=1000)
-    monkeypatch.setattr(gateway_module, "monotonic_ms", lambda: clock.ms)
+    set_gateway_clock(monkeypatch, "monotonic_ms", lambda: clock.ms)
     return clock
 
 
@@ -69,9 +69,9 @@ async def test_the_gap_wait_does_not_end_while_the_missing_action_awaits_admissi
         steps = hold(it)
         await anext(steps)
         if path == "gossip":
-            gateway._on_gossip("peer", encode(Actions((EARLIER,))))
+            gateway.gossip._on_gossip("peer", encode(Actions((EARLIER,))))
         else:
-            copies = 1 if path == "small request" else gateway_module.MAX_SHARING_ACTIONS + 1
+            copies = 1 if path == "small request" else client_admission.MAX_SHARING_ACTIONS + 1
             it.tasks.create_task(gateway.submit([EARLIER] * copies))
         await anext(steps)
         clock.ms += 2 * SMALL_GAP_WAIT_MS
@@ -112,7 +112,7 @@ async def test_the_gap_wait_continues_after_an_admission_is_cancelled(tmp_path: 
         await it.apply(*chain.bundles)
         await gateway.submit([LATER])
         held = HeldCheck(it)
-        request = it.tasks.create_task(gateway.submit([EARLIER] * (gateway_module.MAX_SHARING_ACTIONS + 1)))
+        request = it.tasks.create_task(gateway.submit([EARLIER] * (client_admission.MAX_SHARING_ACTIONS + 1)))
         await eventually(lambda: held.turns)
         request.cancel()
         await asyncio.wait([request])
@@ -164,7 +164,7 @@ async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
         await it.apply(*chain.bundles)
         await it.peer(peer_id)
         it.network.link_overrides[peer_id] = link
-        gateway._on_gossip("gateway", encode(Actions((LATER,))))
+        gateway.gossip._on_gossip("gateway", encode(Actions((LATER,))))
         await eventually(lambda: it.mempool and it.mempool.transit.delay_ms == delay_ms)
         end_ms = clock.ms + SMALL_GAP_WAIT_MS + delay_ms
         assert (it.mempool.is_ready(end_ms - 1), it.mempool.is_ready(end_ms)) == (False, True)
@@ -186,7 +186,7 @@ async def test_the_gap_wait_lasts_while_a_backlog_arrives_and_blocks_are_committ
         start_ms = clock.ms
         while not it.mempool.is_ready(clock.ms):
             if clock.ms - start_ms <= notices_end_ms:
-                gateway._on_origins("gateway", encode(BACKLOG_NOTICE))
+                gateway.gossip._on_origins("gateway", encode(BACKLOG_NOTICE))
             if commits and (clock.ms - start_ms) % 8000 == 0:
                 chain.commit(register(f"a{clock.ms}"))
                 await it.apply(chain.bundles[-1])
