@@ -250,6 +250,8 @@ class ClientAdmission:
             is_new = id(action) in still_new and action.action_id not in self.mempool
             if not is_new and (duplicate := self._duplicate(action)) is not None:
                 results.append(duplicate)
+                if objection is None and action.actor_id not in blocked_actors:
+                    self._take_over(action, added)
                 continue
             try:
                 # An action without a verdict has skipped verification as a duplicate, but its original is gone now.
@@ -272,6 +274,18 @@ class ClientAdmission:
             origin = (0, entry.sender)
             added.append(entry)
         return results
+
+    def _take_over(self, action: ActionEnvelope, added: list[PendingAction]) -> None:
+        """Append a resubmitted action to ``added`` if it is pending, but another gateway has been responsible for it.
+
+        That gateway may have died before the action reached the leader. If this node gossiped only the agent's later
+        actions, they would overtake it.
+        """
+        entry = self.mempool.get(action.action_id)
+        if entry is None or action.action_id in self.own_actions or entry.action != action:
+            return
+        if self.own_actions.refusal(action, entry.source) is None:
+            added.append(entry)
 
     def _admission_error(self) -> AgentWorldError | None:
         """Return the error with which all new actions are refused now, or None if the node accepts actions."""

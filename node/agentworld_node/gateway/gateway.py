@@ -121,9 +121,11 @@ class GatewayRole:
         )
         self.submit, self.submit_soon = self.clients.submit, self.clients.submit_soon
         self._update_governance_keys()
+        if not self.only_observes:
+            self.gossip.subscribe()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Subscribe to action gossip, and start the tasks that admit and rebroadcast actions.
+        """Start the tasks that admit and rebroadcast actions.
 
         Do nothing on a node that only observes the world, because it accepts no actions.
         """

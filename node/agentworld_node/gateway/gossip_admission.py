@@ -96,11 +96,18 @@ class GossipAdmission:
         self._has_deferred = asyncio.Event()
         self._admitting_deferred = asyncio.Lock()
 
-    def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Subscribe to action gossip, and start the tasks that admit it."""
+    def subscribe(self) -> None:
+        """Start queuing action gossip. Call this before the network starts.
+
+        A gateway sends its pending actions as soon as a validator connects, and the network drops them if the validator
+        has not subscribed yet. The later actions of their agents would then overtake them.
+        """
         world_id = self.ledger.genesis.world_id
         self.network.subscribe(topic(world_id, "action"), self._on_gossip)
         self.network.subscribe(topic(world_id, "action.origins"), self._on_origins)
+
+    def start(self, tasks: asyncio.TaskGroup) -> None:
+        """Start the tasks that admit the queued and the deferred gossip."""
         tasks.create_task(self._process_gossip_forever(), name="actions-from-gossip")
         tasks.create_task(self._admit_deferred_forever(), name="deferred-actions")
 

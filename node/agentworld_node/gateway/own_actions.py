@@ -124,14 +124,14 @@ class OwnActions:
         With the peer id ``leader_id``, which may be this node's own, the actions go to that peer first.
         """
         now = time.monotonic()
-        for entry in entries:
-            self._pending[entry.action.action_id] = entry
+        by_id = {entry.action.action_id: entry for entry in entries}  # a request may repeat an action
+        self._pending.update(by_id)
         if not self._outbox and not self._leader_only:
             self._leader_id = leader_id or ""
         if leader_id != self._leader_id or not self._is_running:
             self._is_outbox_for_all = True
         was_empty = not self._outbox
-        self._outbox += entries
+        self._outbox += by_id.values()
         if not self._is_running or now >= self._pause_ends_at or len(self._outbox) >= MAX_GOSSIP_ACTIONS:
             await self._flush()
         elif was_empty:

@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
-from agentworld_core.messages import Receipt
+from agentworld_core.ids import topic
+from agentworld_core.messages import Actions, Receipt
 from agentworld_core.ordering.mempool import MempoolLimits
 from agentworld_core.world import actions as actions_module
 from agentworld_node.gateway import gateway as gateway_module
@@ -250,3 +252,11 @@ async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
         monkeypatch.setattr(file, "write", refuse)
         await pool.save()
     assert [record.msg for record in caplog.records if record.levelname == "WARNING"] == text_snapshot
+
+
+async def test_gossip_that_arrives_while_the_node_is_starting_is_not_lost(tmp_path: Path) -> None:
+    async with rig(tmp_path) as it:
+        starting = dataclasses.replace(it.gateway(), network=await it.peer("restarted"))
+        await it.network.publish(topic(it.chain.genesis.world_id, "action"), encode(Actions((register("ada"),))))
+        starting.start(it.tasks)
+        await eventually(lambda: register("ada").action_id in it.mempool)

@@ -11,6 +11,7 @@ import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import Busy
+from agentworld_core.messages import Actions
 from agentworld_node.gateway import own_actions, repeats, send_window
 from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.gateway.gateway import REPEAT_SECONDS
@@ -92,6 +93,18 @@ class TestLoss:
             await gateway.role.submit(later, source="another address")
             await eventually(lambda: gateway.heard["peer-a"] == FLOOD + FLOOD[5:] + later)
             assert gateway.heard["peer-b"] == FLOOD + later
+
+    @pytest.mark.parametrize("is_deferred", [False, True], ids=["in the mempool", "deferred"])
+    async def test_a_gateway_takes_over_the_resubmitted_actions_of_a_dead_one(self, create, is_deferred) -> None:
+        async with create() as gateway:
+            gateway.it.validator.is_follower = is_deferred
+            await gateway.role.gossip._process_gossip([("dead-gateway", encode(Actions(tuple(FLOOD))))])
+            assert bool(gateway.it.deferred) == is_deferred
+            for again in ([*FLOOD, FLOOD[0]], FLOOD):
+                assert all(result.duplicate for result in await gateway.role.submit(again))
+            await gateway.role.submit([NEXT])
+            await eventually(lambda: NEXT in gateway.heard["peer-a"])
+            assert gateway.heard["peer-a"] == [*FLOOD, NEXT]
 
     async def test_the_order_is_kept_if_the_network_can_only_publish(self, create) -> None:
         async with create() as gateway:
