@@ -293,7 +293,7 @@ class ClientAdmission:
             remedy = "submit the action to a gateway or a validator of the world"
             return Unsupported("this node is an observer and does not accept actions", remedy=remedy)
         if self.stopping.is_set():
-            return _not_running_error("the node is stopping")
+            return stopping_error()
         if self.policy.has_outage():
             # All gateways use the same text, because the JavaScript client takes a new one for progress.
             return NotAvailable(
@@ -365,6 +365,11 @@ def _resolve(future: asyncio.Future[list[SubmitResult]], outcome: list[SubmitRes
         future.set_exception(outcome)
     else:
         future.set_result(outcome)
+
+
+def stopping_error() -> NotAvailable:
+    """Return the error for a request that the node refuses or ends because it is stopping."""
+    return _not_running_error("the node is stopping")
 
 
 def _not_running_error(cause: str) -> NotAvailable:
