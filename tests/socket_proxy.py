@@ -1,9 +1,8 @@
-"""A TCP proxy in front of a gateway, which records the submissions on both routes and breaks WebSockets on demand."""
+"""A TCP proxy in front of a gateway, which records the submissions on both routes and breaks them on demand."""
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -11,13 +10,25 @@ from contextlib import asynccontextmanager, suppress
 
 from agentworld_core.codec import decode
 from agentworld_core.messages import ActionEnvelope
+from agentworld_core.websocket import BINARY, CLOSE, PING, PONG, apply_mask, build_frame
 
 STAGES = ("handshake", "upgrade", "ping", "pong", "action", "result")
 """The pieces of a WebSocket connection, in the order in which they pass the proxy."""
-_BINARY, _PING, _PONG = 2, 9, 10
 
 Fault = Callable[[str, int], str | None]
-"""Gets a stage and how often it has occurred, and returns ``cut``, ``half``, ``hang``, ``strip`` or None."""
+"""Gets a stage and how often it has occurred, and returns ``cut``, ``half``, ``hang``, ``strip`` or None.
+
+A submission over HTTP has the stages ``post`` and ``response``. There and at ``handshake``, a status such as ``502``
+answers with an HTML page. At ``action``, a code such as ``1009`` closes the WebSocket.
+"""
+
+
+class _Answer(ConnectionResetError):
+    """The proxy ends a connection with a status or a close code of its own."""
+
+    def __init__(self, code: int):
+        page = b"HTTP/1.1 %d No\r\nContent-Type: text/html\r\nContent-Length: 6\r\nConnection: close\r\n\r\n<html>"
+        self.data = page % code if code < 1000 else build_frame(CLOSE, code.to_bytes(2))
 
 
 class SocketProxy:
@@ -35,15 +46,18 @@ class SocketProxy:
         self.stopped = asyncio.get_running_loop().create_future()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writers, pumps, upgrades = [writer], [], []
+        writers, pumps, upgrades, posts = [writer], [], [], []
         self.tasks.append(asyncio.current_task())
         try:
             with suppress(ConnectionError):
                 from_node, to_node = await asyncio.open_connection("127.0.0.1", self.port)
                 writers.append(to_node)
-                pumps.append(asyncio.create_task(self._requests(reader, to_node, upgrades)))
-                pumps.append(asyncio.create_task(self._responses(from_node, writer, upgrades)))
+                pumps.append(asyncio.create_task(self._requests(reader, to_node, upgrades, posts)))
+                pumps.append(asyncio.create_task(self._responses(from_node, writer, upgrades, posts)))
                 await asyncio.wait([*pumps, self.stopped], return_when=asyncio.FIRST_COMPLETED)
+                for pump in pumps:
+                    if pump.done() and isinstance(answer := pump.exception(), _Answer):
+                        writer.write(answer.data)
         finally:
             for each in writers:
                 each.transport.abort()
@@ -53,7 +67,7 @@ class SocketProxy:
         expected = (ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError)
         assert all(outcome is None or isinstance(outcome, expected) for outcome in outcomes), outcomes
 
-    async def _requests(self, reader, writer, upgrades) -> None:
+    async def _requests(self, reader, writer, upgrades, posts) -> None:
         while True:
             head = await reader.readuntil(b"\r\n\r\n")
             if b"/v1/socket" in head:
@@ -63,36 +77,47 @@ class SocketProxy:
                 if await is_upgraded:
                     break
             else:
-                self.posts += head.startswith(b"POST /v1/actions")
                 length = re.search(rb"(?i)content-length: (\d+)", head)
-                writer.write(head + await reader.readexactly(int(length[1]) if length else 0))
+                request = head + await reader.readexactly(int(length[1]) if length else 0)
+                if head.startswith(b"POST /v1/actions"):
+                    self.posts += 1
+                    posts.append(head)
+                    await self._pass("post", request, writer)
+                else:
+                    writer.write(request)
         self.sockets.append(actions := [])
         self.open_sockets += 1
         try:
             while True:
                 opcode, frame, payload = await _read_frame(reader)
-                await self._pass({_BINARY: "action", _PING: "ping"}.get(opcode, "other"), frame, writer)
-                if opcode == _BINARY:
+                await self._pass({BINARY: "action", PING: "ping"}.get(opcode, "other"), frame, writer)
+                if opcode == BINARY:
                     actions.append(decode(ActionEnvelope, payload))
         finally:
             self.open_sockets -= 1
 
-    async def _responses(self, reader, writer, upgrades) -> None:
+    async def _responses(self, reader, writer, upgrades, posts) -> None:
         while data := await reader.read(65_536):
             is_upgraded = data.startswith(b"HTTP/1.1 101")
             if upgrades:
                 upgrades.pop().set_result(is_upgraded)
+            if posts:
+                posts.clear()
+                await self._pass("response", data, writer)
+                continue
             if not is_upgraded:
                 writer.write(data)
                 continue
             await self._pass("upgrade", data, writer)
             while True:
                 opcode, frame, _ = await _read_frame(reader)
-                await self._pass({_BINARY: "result", _PONG: "pong"}.get(opcode, "other"), frame, writer)
+                await self._pass({BINARY: "result", PONG: "pong"}.get(opcode, "other"), frame, writer)
 
     async def _pass(self, stage: str, data: bytes, writer: asyncio.StreamWriter) -> None:
         self.seen[stage] += 1
         fault = self.fault(stage, self.seen[stage])
+        if fault and fault.isdecimal():
+            raise _Answer(int(fault))
         if fault == "hang":
             await asyncio.Event().wait()
         if fault == "half":
@@ -108,7 +133,7 @@ async def _read_frame(reader: asyncio.StreamReader) -> tuple[int, bytes, bytes]:
     extension = await reader.readexactly({126: 2, 127: 8}.get(head[1] & 127, 0))
     mask = await reader.readexactly(4 if head[1] & 128 else 0)
     body = await reader.readexactly(int.from_bytes(extension) if extension else head[1] & 127)
-    payload = bytes(byte ^ key for byte, key in zip(body, itertools.cycle(mask or b"\0"), strict=False))
+    payload = apply_mask(body, mask) if mask else body
     return head[0] & 15, head + extension + mask + body, payload
 
 

@@ -1,4 +1,4 @@
-"""Send single actions over a shared WebSocket, or over HTTP while the gateway's socket does not work.
+"""Send single actions over a shared WebSocket, and batches over HTTP, in the order that ``resend_order`` allows.
 
 A client has one connection for the actions that wait for their commit, and one for the others. If a connection ends,
 its unanswered actions are sent again at once, in order. That is not a failure of the submission: only HTTP, or a
@@ -7,28 +7,41 @@ gateway that cannot be reached at all, produces an error, which ``Retries`` then
 A handshake can fail because the gateway is older, a proxy does not upgrade, or the token is refused. The client then
 uses HTTP, and likewise after a connection that has ended without a single result. It tries the socket again with
 backoff, in the background, so that a proxy that hangs delays only the first actions.
+
+A proxy's 502 can mean either an outage or that it lacks WebSockets. The request over HTTP tells them apart: if it fails
+too, the socket's backoff starts anew.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
+from collections.abc import Sequence
 from functools import partial
+from http import HTTPStatus
+from itertools import islice
 from typing import Any
 
 import aiohttp
 
-from agentworld_client.action_socket import ActionSocket, Result, is_temporary_refusal
+from agentworld_client.action_socket import ActionSocket, Result
 from agentworld_client.credentials import Credentials
-from agentworld_client.errors import GatewayError, GatewayUnreachable, nonsense, unreachable, without_credentials
-from agentworld_client.resend_order import ResendOrder
+from agentworld_client.errors import (
+    GatewayError,
+    GatewayUnreachable,
+    is_denied,
+    nonsense,
+    unreachable,
+    without_credentials,
+)
+from agentworld_client.resend_order import Place, ResendOrder
 from agentworld_client.transfer import Transfer
 from agentworld_client.transport import ACCEPT_JSON, CONNECT_SECONDS, HttpTransport, Retries, log, parse_object
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import Paused, RateLimited
+from agentworld_core.errors import AgentWorldError, Paused, RateLimited
 from agentworld_core.messages import ActionEnvelope, Actions
 
 COMMIT_WAIT_SECONDS = 30
@@ -41,6 +54,8 @@ MAX_SOCKETS = 4
 MIN_CONNECTIONS = 2 * MAX_SOCKETS
 """A client with a lower limit of connections does not use sockets, because they would leave none for its requests."""
 _MAX_GATEWAYS = 64
+_MAX_SHARED_REQUEST_BYTES = 60_000  # passengers must not make a request cost more credits, or too large for a proxy
+_MAX_SHARED_REQUEST_ACTIONS = 256
 _MAX_RESTARTS = 8  # an attempt that has waited for this many connections, or has lost them, continues over HTTP
 _CANNOT_CONNECT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ServerFingerprintMismatch)
 
@@ -51,12 +66,12 @@ A gateway closes the socket of a revoked client without results, so the outcome 
 """
 
 
-def submission_path(*, wait: bool) -> str:
+def _submission_path(*, wait: bool) -> str:
     """Return the path and the query of a submission over HTTP."""
     return f"/v1/actions?wait=committed&timeout_s={COMMIT_WAIT_SECONDS}" if wait else "/v1/actions"
 
 
-def parse_results(response: dict[str, Any], count: int) -> list[Result]:
+def _parse_results(response: dict[str, Any], count: int) -> list[Result]:
     """Return the results in the response to a submission of ``count`` actions over HTTP, or raise GatewayError."""
     results = response.get("results")
     if not isinstance(results, list) or len(results) != count:
@@ -83,13 +98,20 @@ class _Handshake:
         self.ended = asyncio.Event()
 
 
-class ActionSender:
-    """Chooses the route of each single action of a client, and retries it. It belongs to one event loop."""
+class _Attempt:
+    """One try of a submission, which may use several connections. The times are those of the event loop."""
 
-    def __init__(self, transport: HttpTransport):
-        self._transport = transport
-        self._loop = asyncio.get_running_loop()
-        self.order = ResendOrder()
+    def __init__(self, url: str, now: float, *, seconds: float):
+        self.url, self.started_at, self.deadline = url, now, now + seconds
+        self.restarts = 0
+        self.wait_seconds = 0  # for how long the gateway was asked to wait for the commit
+
+
+class ActionSender:
+    """Chooses the route of each submission of a client, and retries it. With sockets, it belongs to one event loop."""
+
+    def __init__(self, transport: HttpTransport, order: ResendOrder, *, uses_sockets: bool):
+        self._transport, self._order, self._uses_sockets = transport, order, uses_sockets
         self._current: dict[bool, tuple[_Target, ActionSocket]] = {}  # by whether its actions wait for the commit
         self._tasks: set[asyncio.Task[None]] = set()  # one for each connection
         self._handshake: _Handshake | None = None
@@ -104,106 +126,145 @@ class ActionSender:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def wait_for_handshake(self) -> None:
-        """Wait until the actions that need a new connection have been sent, so that a batch does not overtake them."""
-        if self._handshake is not None:
-            await self._handshake.ended.wait()
-
-    async def send(self, action: ActionEnvelope, *, wait: bool) -> Result:
-        """Return the result of an action, or raise like ``HttpTransport.request``.
-
-        The action may be held in ``order`` afterwards. The caller must release it when it stops sending it.
-        """
-        transport, now = self._transport, self._loop.time
+    async def send(self, actions: Sequence[ActionEnvelope], *, wait: bool) -> list[Result]:
+        """Return the results of actions, or raise like ``HttpTransport.request``. The task must have a place."""
+        transport, place = self._transport, self._order.start_sending(actions, wait=wait)
         retries: Retries | None = None
-        deadline = now() + transport.request_timeout
-        waits_for_order, restarts = True, 0
         while True:
-            url, started_at = transport.url, now()
+            attempt = _Attempt(transport.url, _now(), seconds=transport.request_timeout)
             try:
-                if self._handshake is not None:
-                    await self._join(self._handshake, action, url)
-                    continue
-                if waits_for_order and self.order.is_behind(action):
-                    waits_for_order = await self._wait_for_earlier_actions(action)
-                    deadline += now() - started_at
-                    continue
-                may_connect = restarts < _MAX_RESTARTS
-                result = await self._attempt(action, url, wait=wait, deadline=deadline, may_connect=may_connect)
+                results = None
+                while results is None:
+                    results = await self._advance(place, attempt)
             except (GatewayError, GatewayUnreachable) as failure:
-                self.order.hold(action)
-                retries = retries or Retries(transport, started_at, wait_seconds=COMMIT_WAIT_SECONDS if wait else 0)
-                await retries.wait(url, failure)
-                deadline, restarts = now() + transport.request_timeout, 0
-                continue
-            if result is not None:
+                retries = retries or Retries(transport, attempt.started_at, wait_seconds=attempt.wait_seconds)
+                try:
+                    await retries.wait(attempt.url, failure)
+                except AgentWorldError as error:
+                    place.failure = (attempt.url, error) if error.retryable else None
+                    raise
+            else:
                 transport.note_success()
-                return result
-            restarts += 1
-            if now() >= deadline > started_at:  # the lost connection had postponed the deadline, so it was moving
-                deadline = now() + transport.request_timeout
+                return results
 
-    async def _join(self, handshake: _Handshake, action: ActionEnvelope, url: str) -> None:
-        self.order.hold(action)
-        await handshake.ended.wait()
-        if handshake.error is not None and handshake.url == url:
-            raise copy.copy(handshake.error) from handshake.error.__cause__
-
-    async def _wait_for_earlier_actions(self, action: ActionEnvelope) -> bool:
-        """Wait until the action may be next. Return False if the earlier ones take longer than their retries can."""
-        try:
-            async with asyncio.timeout(self._transport.patience + self._transport.request_timeout):
-                await self.order.wait(action)
-        except TimeoutError:
-            return False
-        return True
-
-    async def _attempt(
-        self, action: ActionEnvelope, url: str, *, wait: bool, deadline: float, may_connect: bool
-    ) -> Result | None:
-        """Send an action once, and return its result. Return None if it needs a new connection first."""
+    async def _advance(self, place: Place, attempt: _Attempt) -> list[Result] | None:
+        """Send the actions once, and return their results. Return None after a wait, or after a lost connection."""
         if self._is_closed:
             raise RuntimeError("the GatewayClient was closed during a submission")
-        remaining_seconds = deadline - self._loop.time()
-        if remaining_seconds <= 0:
-            raise unreachable(url, TimeoutError())
-        target = (*self._transport.resolve(url), self._transport.revocations)
-        socket = self._find_socket(action, target, wait=wait)
-        if socket is None and may_connect and self._start_connection(url, target, wait=wait):
+        url = attempt.url = self._transport.url
+        socket = target = None
+        if self._uses_sockets and len(place.actions) == 1 and attempt.restarts < _MAX_RESTARTS:
+            target = (*self._transport.resolve(url), self._transport.revocations)
+            socket = self._find_socket(target, wait=place.wait)
+            # Two results with one id could not be told apart, and the actions may differ in their signatures.
+            if socket is not None and socket.awaits(place.actions[0]):
+                socket = target = None
+        if (blocker := self._order.find_blocker(place, socket)) is not None:
+            return await self._follow(place, blocker, attempt)
+        attempt.started_at, attempt.wait_seconds = _now(), COMMIT_WAIT_SECONDS if place.wait else 0
+        if self._handshake is not None:  # a batch waits too, because it may depend on the actions of other agents
+            await _join(self._handshake, url)
             return None
-        self.order.release(action)
-        # Two results with one id could not be told apart, and the actions may differ in their signatures.
-        if socket is None or socket.awaits(action):
-            return await self._post(action, url, wait=wait, seconds=remaining_seconds)
-        result = await socket.send(action, deadline)
+        if attempt.deadline <= attempt.started_at:
+            raise unreachable(url, TimeoutError())
+        if socket is not None:
+            return await self._send_on(socket, place, attempt)
+        if target is not None and self._start_connection(url, target, wait=place.wait):
+            attempt.restarts += 1
+            return None
+        return await self._post(place, attempt)
+
+    async def _follow(self, place: Place, blocker: Place, attempt: _Attempt) -> list[Result] | None:
+        """Wait for an earlier submission, and return the results if its request has carried this one too."""
+        waiting_since = _now()
+        await place.wait_for(blocker)
+        attempt.deadline += _now() - waiting_since
+        if place.results is None and blocker.failure is not None:
+            # The waiting actions would otherwise spend their patience on the same outage one after the other.
+            attempt.url, error = blocker.failure
+            raise copy.copy(error) from error.__cause__
+        return place.results
+
+    async def _send_on(self, socket: ActionSocket, place: Place, attempt: _Attempt) -> list[Result] | None:
+        (action,) = place.actions
+        if socket.blocks(action):  # the gateway expects an earlier action, which has been given up
+            socket.retire()
+            return None
+        future = socket.send(action, attempt.deadline)
+        place.note_sent(socket, future)
+        result = await future
         if result is None:
             if self._is_closed:
-                raise unreachable(url, aiohttp.ServerDisconnectedError())
+                raise unreachable(attempt.url, aiohttp.ServerDisconnectedError())
             self._transport.retries += 1  # the gateway may have received the action
+            attempt.restarts = _MAX_RESTARTS if socket.has_refused_message else attempt.restarts + 1
+            if _now() >= attempt.deadline:  # the lost connection had postponed the deadline, so it was moving
+                attempt.deadline = _now() + self._transport.request_timeout
             return None
         if self._fallbacks:
-            self._fallbacks.pop(url, None)
+            self._fallbacks.pop(attempt.url, None)
         if isinstance(error := result.get("error"), dict) and (status := _status_of_failed_request(error)):
             raise GatewayError(error, status=status)
-        return result
+        return [result]
 
-    async def _post(self, action: ActionEnvelope, url: str, *, wait: bool, seconds: float) -> Result:
-        path, data = submission_path(wait=wait), encode(Actions((action,)))
-        body = await self._transport.request_once(
-            url, "POST", path, data=data, headers=ACCEPT_JSON, transfer=Transfer(seconds)
-        )
-        (result,) = parse_results(parse_object(path, body), 1)
-        if is_temporary_refusal(result):
-            self.order.hold(action)
-        return result
+    async def _post(self, place: Place, attempt: _Attempt) -> list[Result]:
+        """Send the actions in one request with those that wait behind them, which keep waiting if it fails."""
+        await asyncio.sleep(0)  # submissions that were started together then share the request
+        passengers = {passenger: passenger.actions for passenger in self._select_passengers(place)}
+        actions = (*place.actions, *(action for carried in passengers.values() for action in carried))
+        try:
+            results = await self._request(actions, attempt, wait=place.wait)
+        except BaseException as error:
+            if passengers and not (isinstance(error, GatewayError) and is_denied(error)):
+                self._transport.retries += 1  # the gateway may have received their actions
+            raise
+        end = len(place.actions)
+        for passenger, carried in passengers.items():
+            start, end = end, end + len(carried)
+            # The delay of a rate limit counts the actions ahead, so it could exceed the passenger's patience.
+            if passenger.is_waiting and passenger.actions is carried and not _is_rate_limited(results[start]):
+                passenger.results = results[start:end]
+                passenger.wake()
+        return results[: len(place.actions)]
 
-    def _find_socket(self, action: ActionEnvelope, target: _Target, *, wait: bool) -> ActionSocket | None:
+    def _select_passengers(self, place: Place) -> list[Place]:
+        passengers = list(islice(self._order.find_passengers(place), _MAX_SHARED_REQUEST_ACTIONS))
+        if not passengers:
+            return []
+        count, size = len(place.actions), _encoded_size(place.actions)
+        for index, passenger in enumerate(passengers):
+            count, size = count + len(passenger.actions), size + _encoded_size(passenger.actions)
+            if count > _MAX_SHARED_REQUEST_ACTIONS or size > _MAX_SHARED_REQUEST_BYTES:
+                return passengers[:index]
+        return passengers
+
+    async def _request(self, actions: tuple[ActionEnvelope, ...], attempt: _Attempt, *, wait: bool) -> list[Result]:
+        url, path, transfer = attempt.url, _submission_path(wait=wait), Transfer(attempt.deadline - attempt.started_at)
+        try:
+            body = await self._transport.request_once(
+                url, "POST", path, data=encode(Actions(actions)), headers=ACCEPT_JSON, transfer=transfer
+            )
+        except GatewayUnreachable:
+            attempt.started_at = transfer.progress_at  # a long transfer that breaks must not have used up its retries
+            self._note_outage(url)
+            raise
+        except GatewayError as error:
+            if error.status >= HTTPStatus.BAD_GATEWAY:
+                self._note_outage(url)
+            raise
+        return _parse_results(parse_object(path, body), len(actions))
+
+    def _note_outage(self, url: str) -> None:
+        """Forget the failures of a gateway's socket, because HTTP does not work either."""
+        if (fallback := self._fallbacks.get(url)) is not None:
+            self._fallbacks[url] = _Fallback(0, min(fallback.until, _now() + MIN_FALLBACK_SECONDS))
+
+    def _find_socket(self, target: _Target, *, wait: bool) -> ActionSocket | None:
         """Return the open connection that can take an action, or None."""
         if wait not in self._current:
             return None
         current_target, socket = self._current[wait]
-        # No earlier action is held at this point. If the gateway still expects one, it has been given up.
-        if socket.takes_actions and current_target == target and not socket.blocks(action):
+        if socket.takes_actions and current_target == target:
             return socket
         socket.retire()
         del self._current[wait]
@@ -214,15 +275,14 @@ class ActionSender:
         if self._is_probing or len(self._tasks) >= MAX_SOCKETS:
             return False
         fallback = self._fallbacks.get(url)
-        if fallback is not None and self._loop.time() < fallback.until:
+        if fallback is not None and _now() < fallback.until:
             return False
         handshake = _Handshake(url)
         if fallback is None:
             self._handshake = handshake
-            self.order.wake_all()  # if the gateway is down, the waiting actions must spend their patience too
         else:
             self._is_probing = True
-        task = self._loop.create_task(self._run_connection(handshake, target, wait=wait), name="action-socket")
+        task = asyncio.create_task(self._run_connection(handshake, target, wait=wait), name="action-socket")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._end_handshake(handshake))
@@ -255,7 +315,6 @@ class ActionSender:
             socket = ActionSocket(
                 upgraded,
                 url,
-                order=self.order,
                 on_failure=partial(self._fall_back, url),
                 timeout_seconds=self._transport.request_timeout,
             )
@@ -278,7 +337,25 @@ class ActionSender:
     def _fall_back(self, url: str) -> None:
         failures = self._fallbacks.get(url, _Fallback(0, 0)).failures + 1
         seconds = backoff_delay(failures, initial=MIN_FALLBACK_SECONDS, maximum=MAX_FALLBACK_SECONDS)
-        self._fallbacks[url] = _Fallback(failures, self._loop.time() + seconds)
+        self._fallbacks[url] = _Fallback(failures, _now() + seconds)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+async def _join(handshake: _Handshake, url: str) -> None:
+    await handshake.ended.wait()
+    if handshake.error is not None and handshake.url == url:
+        raise copy.copy(handshake.error) from handshake.error.__cause__
+
+
+def _encoded_size(actions: Sequence[ActionEnvelope]) -> int:
+    return sum(len(encode(action)) for action in actions)
+
+
+def _is_rate_limited(result: Result) -> bool:
+    return isinstance(error := result.get("error"), dict) and error.get("code") == RateLimited.code
 
 
 def _status_of_failed_request(error: dict[str, Any]) -> int:

@@ -19,12 +19,12 @@ import aiohttp
 
 from agentworld_client.errors import NO_QUORUM, retry_after_ms, unreachable, without_credentials
 from agentworld_client.progress import PROXY_BYTES_PER_SECOND, LinkMeter, extend_deadline
-from agentworld_client.resend_order import Lane, ResendOrder, lane_of
 from agentworld_client.transport import log
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, MalformedEncoding
 from agentworld_core.messages import ActionEnvelope
+from agentworld_core.websocket import MASK_BYTES, build_frame
 
 CHECK_SECONDS = 5.0
 """A gateway that owes results is pinged after it was silent for this long, and has the same time to respond."""
@@ -35,8 +35,21 @@ _MIN_TIMER_SECONDS = 0.05  # limits how often the timer scans all unanswered act
 _FLUSH_BYTES = 32 * 1024  # the gateway can verify these actions while the program signs more
 _MIN_MOVED_BYTES = 1024  # the kernel of a suspended gateway still acknowledges pings and a few actions
 _NORMAL_CLOSURE = aiohttp.WSCloseCode.OK.to_bytes(2)
+_REFUSED_MESSAGE_CODES = (
+    aiohttp.WSCloseCode.PROTOCOL_ERROR,
+    aiohttp.WSCloseCode.UNSUPPORTED_DATA,
+    aiohttp.WSCloseCode.INVALID_TEXT,
+    aiohttp.WSCloseCode.MESSAGE_TOO_BIG,
+)
 
 Result = dict[str, Any]
+Lane = tuple[str, bytes]
+"""An agent's id and a public key. A gateway orders the actions of one lane by their nonces."""
+
+
+def lane_of(action: ActionEnvelope) -> Lane:
+    """Return the agent and the key whose nonce an action uses."""
+    return action.actor_id, action.public_key
 
 
 def is_temporary_refusal(result: Mapping[str, Any]) -> bool:
@@ -73,11 +86,10 @@ class ActionSocket:
         socket: aiohttp.ClientWebSocketResponse,
         url: str,
         *,
-        order: ResendOrder,
         on_failure: Callable[[], None],
         timeout_seconds: float,
     ):
-        self._socket, self._url, self._order, self._on_failure = socket, url, order, on_failure
+        self._socket, self._url, self._on_failure = socket, url, on_failure
         # aiohttp needs a system call for each message, and cannot close a connection without waiting for its peer.
         self._response = socket._response  # noqa: SLF001
         connection = self._response.connection
@@ -98,6 +110,8 @@ class ActionSocket:
         self._silent_checks = self._idle_checks = 0
         self._is_closed = self._has_answered = self._has_failed = False
         self.takes_actions = True
+        self.has_refused_message = False
+        """Whether the peer has closed the connection because of a message, as it would close the next one."""
 
     async def confirm(self) -> None:
         """Exchange a ping, because a proxy may accept the upgrade and then forward nothing. Raises ClientError."""
@@ -119,6 +133,7 @@ class ActionSocket:
                 elif message.type is aiohttp.WSMsgType.PING:
                     self._write(aiohttp.WSMsgType.PONG, message.data)
                 elif message.type is not aiohttp.WSMsgType.PONG:
+                    self.has_refused_message = message.data in _REFUSED_MESSAGE_CODES
                     self._lose(f"{message.type.name} {message.data}")
         except AgentWorldError as error:
             self._report_failure()
@@ -172,7 +187,6 @@ class ActionSocket:
         self._response.close()
         for sent in self._unanswered.values():
             if not sent.future.done():
-                self._order.hold(sent.action)
                 sent.future.set_result(None)
         self._unanswered.clear()
 
@@ -202,8 +216,6 @@ class ActionSocket:
             del result["action_id"]  # a refusal over HTTP has none, and callers may tell results apart by it
         if "error" in result and is_temporary_refusal(result):
             self._refused_nonces.setdefault(lane_of(action), set()).add(action.nonce)
-            if not future.done():
-                self._order.hold(action)  # now, because another task may send a later action before this one wakes
         if not future.done():
             future.set_result(result)
         if not self.takes_actions or lacks_quorum(result) or len(self._refused_nonces) > MAX_REFUSED_LANES:
@@ -266,7 +278,7 @@ class ActionSocket:
         """Queue a frame. The frames of one turn of the event loop are written together."""
         if not self._outbox:
             self._loop.call_soon(self._flush)
-        frame = _build_frame(opcode, data)
+        frame = build_frame(opcode, data, mask=os.urandom(MASK_BYTES))
         self._outbox += frame
         self._meter.written_bytes += len(frame)
         if len(self._outbox) >= _FLUSH_BYTES:
@@ -276,17 +288,3 @@ class ActionSocket:
         data, self._outbox = self._outbox, bytearray()
         if data and not self._transport.is_closing():
             self._transport.write(data)
-
-
-def _build_frame(opcode: int, data: bytes) -> bytes:
-    """Build the final, masked frame of a message, as in section 5.2 of RFC 6455."""
-    size = len(data)
-    if size < 126:
-        length = bytes((0x80 | size,))
-    elif size < 65_536:
-        length = b"\xfe" + size.to_bytes(2)
-    else:
-        length = b"\xff" + size.to_bytes(8)
-    mask = os.urandom(4)
-    masked = int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])
-    return b"".join((bytes((0x80 | opcode,)), length, mask, masked.to_bytes(size)))

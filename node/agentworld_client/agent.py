@@ -18,7 +18,7 @@ from agentworld_client.agent_keys import SEED_VARIABLE
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
 from agentworld_client.exactly_once import find_unknown_outcome
-from agentworld_client.gateway import GatewayClient, find_key, wait_to_resubmit
+from agentworld_client.gateway import GatewayClient, find_key, keeping_order
 from agentworld_client.key_change import finish_change, replace_key
 from agentworld_client.key_lookup import (
     attach_key_ring,
@@ -408,8 +408,13 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
     Raises ActionNotTaken if the action is refused, and OutcomeUnknown if the outcome is still unknown after the
     client's ``patience``. Raises GatewayError with the status 401 or 403 only if the action was not delivered.
     """
+    deadline = asyncio.get_running_loop().time() + client.patience
+    async with keeping_order(client, [action]):
+        return await _submit_until_committed(client, action, deadline)
+
+
+async def _submit_until_committed(client: GatewayClient, action: ActionEnvelope, deadline: float) -> dict[str, Any]:
     now = asyncio.get_running_loop().time
-    deadline = now() + client.patience
     while True:
         try:
             (result,) = await client.submit([action], wait=True)
@@ -431,7 +436,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
             raise OutcomeUnknown(
                 "the action is not committed yet" if refused is None else refused["message"], action=action
             )
-        await wait_to_resubmit(client, action, seconds=MIN_BACKOFF_SECONDS)
+        await asyncio.sleep(MIN_BACKOFF_SECONDS)
 
 
 keep_old_names(__name__)

@@ -1,97 +1,177 @@
-"""Keep an agent's later actions from overtaking an earlier one that has to be sent again.
+"""Keep an agent's later actions from overtaking an earlier one that may have to be sent again.
 
-Each submission retries on its own schedule. If a later nonce were committed first, the earlier action would be refused
-permanently. An action is therefore *held* from its failure until it is sent again or given up, and the later actions of
-the same agent and key wait for it.
+If a later nonce were committed first, the earlier action would be refused permanently. Any request or connection can
+fail on its own, so it is not enough to send actions in order. Each submission therefore has a ``Place`` from its start
+to its end, and its actions leave only in one of three ways:
 
-A batch of one agent and key is represented by its lowest nonce. Other batches are not ordered, because two of them
-could each wait for an action of the other.
+- after the earlier submissions of the same agent have ended,
+- behind them on the same WebSocket, or
+- behind them in the same request, as a *passenger*.
+
+Submissions whose nonces interleave are not ordered, because neither could go first. A wait needs no timer: it never
+forms a cycle, and the submission at its front has deadlines.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+import bisect
+from collections.abc import Iterator, Sequence
 from typing import Any
 
-from agentworld_client.errors import retry_after_ms
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope
 
-Lane = tuple[str, bytes]
-"""An agent's id and a public key. The actions of one lane are ordered by their nonces."""
+Spans = dict[str, tuple[int, int]]
+"""The lowest and the highest nonce of some actions, by agent id. An action keeps its nonce if it gets a new key."""
 
 
-def lane_of(action: ActionEnvelope) -> Lane:
-    """Return the agent and the key whose nonce an action uses."""
-    return action.actor_id, action.public_key
+def _spans_of(actions: Sequence[ActionEnvelope]) -> Spans:
+    spans: Spans = {}
+    for action in actions:
+        agent, nonce = action.actor_id, action.nonce
+        span = spans.get(agent)
+        spans[agent] = (nonce, nonce) if span is None else (min(span[0], nonce), max(span[1], nonce))
+    return spans
 
 
-def _first_of_lane(actions: Sequence[ActionEnvelope]) -> ActionEnvelope | None:
-    """Return the action with the lowest nonce, or None unless the actions belong to exactly one lane."""
-    if len(set(map(lane_of, actions))) != 1:
-        return None
-    return min(actions, key=lambda action: action.nonce)
+class Place:
+    """The position of one submission. ``actions`` and ``wait`` describe the part that it is sending now."""
+
+    def __init__(self) -> None:
+        self.spans: Spans = {}
+        self.actions: Sequence[ActionEnvelope] = ()
+        self.wait = False
+        self.sending: Spans = {}
+        self.is_waiting = False
+        self.results: list[dict[str, Any]] | None = None
+        """The results that an earlier submission has obtained for this one, as its passenger."""
+        self.failure: tuple[str, AgentWorldError] | None = None
+        """The address and the temporary error at which the submission has given up."""
+        self._flight: tuple[object, asyncio.Future[Any]] | None = None
+        self._blocker: Place | None = None
+        self._followers: dict[Place, asyncio.Future[None]] = {}
+
+    @property
+    def can_be_followed(self) -> bool:
+        """Whether the submission has one agent, and is sending its last action."""
+        if len(self.spans) != 1:
+            return False
+        ((agent, (_, highest)),) = self.spans.items()
+        return agent in self.sending and self.sending[agent][1] == highest
+
+    def note_sent(self, socket: object, result: asyncio.Future[Any]) -> None:
+        """Let later actions follow on ``socket`` until ``result`` is done."""
+        if self.can_be_followed:
+            self._flight = socket, result
+            self.wake_followers()
+
+    def is_on(self, socket: object) -> bool:
+        """Return whether the submission awaits its result on ``socket``."""
+        return self._flight is not None and self._flight[0] is socket and not self._flight[1].done()
+
+    def precedes(self, other: Place) -> bool:
+        """Return whether each agent has lower nonces here than in the actions that ``other`` is sending."""
+        return all(self.spans[agent][1] < lowest for agent, (lowest, _) in other.sending.items() if agent in self.spans)
+
+    def waits_for(self, other: Place) -> bool:
+        """Return whether this submission waits for ``other``, directly or through further ones."""
+        blocker = self._blocker if other._followers else None
+        while blocker is not None and blocker is not other:
+            blocker = blocker._blocker  # noqa: SLF001
+        return blocker is other
+
+    async def wait_for(self, blocker: Place) -> None:
+        """Wait until ``blocker`` has changed, or until this submission has ``results``."""
+        woken = blocker._followers[self] = asyncio.get_running_loop().create_future()
+        self._blocker, self.is_waiting = blocker, True
+        try:
+            await woken
+        finally:
+            self.is_waiting = False
+            self.wake()
+
+    def wake(self) -> None:
+        """End the call of ``wait_for``, if there is one."""
+        blocker, self._blocker = self._blocker, None
+        if blocker is not None and not (woken := blocker._followers.pop(self)).done():  # noqa: SLF001
+            woken.set_result(None)
+
+    def wake_followers(self) -> None:
+        """Wake the submissions that wait for this one."""
+        for follower in list(self._followers):
+            follower.wake()
 
 
 class ResendOrder:
-    """The held actions of one client. Each belongs to a running submission, which must release it when it ends."""
+    """The places of one client's running submissions. A task runs one submission at a time."""
 
     def __init__(self) -> None:
-        self._lanes: dict[Lane, dict[int, asyncio.Event]] = {}
+        self._queues: dict[str, list[Place]] = {}  # sorted by the lowest nonce
+        self._places: dict[asyncio.Task[Any] | None, Place] = {}
 
-    def hold(self, action: ActionEnvelope) -> None:
-        """Record that an action is going to be sent. This is idempotent."""
-        self._lanes.setdefault(lane_of(action), {}).setdefault(action.nonce, asyncio.Event())
+    def has_place(self) -> bool:
+        """Return whether the current task has called ``enter``."""
+        return asyncio.current_task() in self._places
 
-    def release(self, action: ActionEnvelope) -> None:
-        """Let the next action of the lane go, because this one is being sent or was given up. This is idempotent."""
-        held = self._lanes.get(lane_of(action))
-        if held is None or action.nonce not in held:
+    def enter(self, actions: Sequence[ActionEnvelope]) -> asyncio.Task[Any] | None:
+        """Give the current task a place for these actions. Return the task, which must be passed to ``leave``."""
+        task = asyncio.current_task()
+        place = self._places[task] = Place()
+        for agent, span in _spans_of(actions).items():
+            self._insert(place, agent, span)
+        return task
+
+    def leave(self, task: asyncio.Task[Any] | None) -> None:
+        """Let later actions go, because the actions of a task have their results or were given up."""
+        place = self._places.pop(task)
+        for agent in list(place.spans):
+            self._remove(place, agent)
+        place.wake_followers()
+
+    def start_sending(self, actions: Sequence[ActionEnvelope], *, wait: bool) -> Place:
+        """Return the current task's place, and move it if its actions were signed again."""
+        place = self._places[asyncio.current_task()]
+        place.actions, place.wait, place.sending = actions, wait, _spans_of(actions)
+        place.results = place.failure = None
+        for agent, span in place.sending.items():
+            known = place.spans[agent]
+            if span[0] < known[0] or span[1] > known[1]:
+                self._remove(place, agent)
+                self._insert(place, agent, span)
+                place.wake_followers()
+        return place
+
+    def find_blocker(self, place: Place, socket: object) -> Place | None:
+        """Return the nearest submission that ``place`` could overtake on ``socket``, which is None for HTTP."""
+        unordered: set[Place] = set()
+        for agent in place.sending:
+            places = self._queues[agent]
+            for earlier in reversed(places[: places.index(place)]):
+                if earlier.is_on(socket) or earlier in unordered:
+                    continue
+                if earlier.precedes(place) and not earlier.waits_for(place):
+                    return earlier
+                unordered.add(earlier)
+        return None
+
+    def find_passengers(self, place: Place) -> Iterator[Place]:
+        """Yield the waiting submissions that can follow ``place`` in its request, in order."""
+        if not place.can_be_followed:
             return
-        held.pop(action.nonce).set()  # another submission of the same action may be waiting
-        if held:
-            held[min(held)].set()
-        else:
-            del self._lanes[lane_of(action)]
+        (agent,) = place.spans
+        places = self._queues[agent]
+        for later in places[places.index(place) + 1 :]:
+            if not (later.is_waiting and later.results is None and later.wait == place.wait and later.can_be_followed):
+                return
+            yield later
 
-    def is_behind(self, action: ActionEnvelope) -> bool:
-        """Return whether an earlier action of the same lane is held."""
-        held = self._lanes.get(lane_of(action))
-        return held is not None and min(held) < action.nonce
+    def _insert(self, place: Place, agent: str, span: tuple[int, int]) -> None:
+        place.spans[agent] = span
+        bisect.insort(self._queues.setdefault(agent, []), place, key=lambda each: each.spans[agent][0])
 
-    async def wait(self, action: ActionEnvelope) -> None:
-        """Hold an action, and wait until it may be the first of its lane. The caller must check that again."""
-        self.hold(action)
-        changed = self._lanes[lane_of(action)][action.nonce]
-        changed.clear()
-        await changed.wait()
-
-    async def wait_to_send_batch(self, actions: Sequence[ActionEnvelope], *, seconds: float) -> None:
-        """Wait at most ``seconds`` until no earlier action is held, and release the batch."""
-        first = _first_of_lane(actions)
-        if first is not None and self.is_behind(first):
-            with suppress(TimeoutError):  # the earlier actions take longer than their retries can
-                async with asyncio.timeout(seconds):
-                    while self.is_behind(first):
-                        await self.wait(first)
-        for action in actions:
-            self.release(action)
-
-    def hold_refused_batch(self, actions: Sequence[ActionEnvelope], results: Sequence[Mapping[str, Any]]) -> None:
-        """Hold the refused actions of a batch, if all of them are going to be sent again after a delay."""
-        refused = []
-        for action, result in zip(actions, results, strict=True):
-            if not isinstance(error := result.get("error"), dict):
-                continue
-            if not retry_after_ms(error):
-                return  # this action may be signed again and sent first, and would then wait for its own batch
-            refused.append(action)
-        if (first := _first_of_lane(refused)) is not None:
-            self.hold(first)
-
-    def wake_all(self) -> None:
-        """End all calls of ``wait``."""
-        for held in self._lanes.values():
-            for changed in held.values():
-                changed.set()
+    def _remove(self, place: Place, agent: str) -> None:
+        del place.spans[agent]
+        self._queues[agent].remove(place)
+        if not self._queues[agent]:
+            del self._queues[agent]

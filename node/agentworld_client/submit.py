@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_client._moved import keep_old_names
+from agentworld_client.action_socket import Lane, is_temporary_refusal, lane_of
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
-from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway import GatewayClient, keeping_order
 from agentworld_core.codec import Value, encode
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
@@ -24,6 +25,8 @@ __all__ = ["SUBMIT_BYTES", "SUBMIT_CHUNK", "Agent", "submit_all"]
 SUBMIT_CHUNK = 256
 SUBMIT_BYTES = 1_000_000
 """The maximum size of the actions in one request. By default, proxies such as nginx allow 1 MiB including overhead."""
+# A larger request of a player needs an upload slot, which another holder of its token could occupy.
+_PLAYER_SUBMIT_BYTES = 250_000
 
 
 # When another program has used our nonces, we skip this far past them, plus a time-based offset below the spread.
@@ -100,17 +103,33 @@ async def submit_all(
 
     Each result is a receipt or ``{"error": ...}``. With ``wait``, each request waits for the commit. If a request fails
     entirely, no more are sent, and its error becomes the result of all remaining actions. The error is raised if the
-    first request fails.
+    first request fails. If an action keeps a temporary refusal, the later requests leave out its agent's actions, which
+    get the same error, so that all of them can be submitted again.
     """
+    async with keeping_order(client, actions):
+        return await _submit_chunks(client, actions, wait=wait)
+
+
+async def _submit_chunks(
+    client: GatewayClient, actions: Sequence[ActionEnvelope], *, wait: bool
+) -> list[dict[str, Any]]:
+    refusals: dict[Lane, dict[str, Any]] = {}
     receipts: list[dict[str, Any]] = []
-    for chunk in _chunks(actions):
+    for chunk in _chunks(actions, _PLAYER_SUBMIT_BYTES if client.is_player else SUBMIT_BYTES):
+        allowed = [action for action in chunk if lane_of(action) not in refusals]
         try:
-            results = await client.submit(chunk, wait=wait)
+            results = await client.submit(allowed, wait=wait) if allowed else []
         except (GatewayError, GatewayUnreachable) as error:
             if not receipts:
                 raise
             return receipts + error_results(actions[len(receipts) :], error)
-        receipts += results
+        answers = iter(results)
+        for action in chunk:
+            earlier = refusals.get(lane_of(action))
+            receipts.append(next(answers) if earlier is None else {"error": dict(earlier)})
+        for action, result in zip(allowed, results, strict=True):
+            if is_temporary_refusal(result):
+                refusals[lane_of(action)] = result["error"]
         if (refusal := _find_not_available(results)) is not None:
             # If the stall ended now, later actions would be committed first, and the refused ones could never be.
             unsent = actions[len(receipts) :]
@@ -127,13 +146,13 @@ def _find_not_available(results: Sequence[Mapping[str, Any]]) -> dict[str, Any] 
     return None
 
 
-def _chunks(actions: Sequence[ActionEnvelope]) -> Iterator[list[ActionEnvelope]]:
-    """Split actions into batches of at most ``SUBMIT_CHUNK`` actions and ``SUBMIT_BYTES`` bytes."""
+def _chunks(actions: Sequence[ActionEnvelope], max_bytes: int) -> Iterator[list[ActionEnvelope]]:
+    """Split actions into batches of at most ``SUBMIT_CHUNK`` actions and ``max_bytes`` bytes."""
     chunk: list[ActionEnvelope] = []
     size = 0
     for action in actions:
         length = len(encode(action))
-        if chunk and (len(chunk) >= SUBMIT_CHUNK or size + length > SUBMIT_BYTES):
+        if chunk and (len(chunk) >= SUBMIT_CHUNK or size + length > max_bytes):
             yield chunk
             chunk, size = [], 0
         chunk.append(action)

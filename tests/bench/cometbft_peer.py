@@ -26,7 +26,8 @@ from typing import Any, Self
 
 import uvloop
 
-from tests.bench.generator import TEXT, TIMEOUT_SECONDS, Connection, Generator, Target, build_frame, opened
+from agentworld_core.websocket import TEXT
+from tests.bench.generator import TIMEOUT_SECONDS, Connection, Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.report import ROOT
 from tests.integration.blackbox.machines import Host

@@ -18,9 +18,10 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from agentworld_core import websocket
+from agentworld_core.websocket import BINARY, CLOSE, FINAL, PING, PONG, TEXT, parse_header
+
 TIMEOUT_SECONDS = 300
-TEXT, BINARY, CLOSE, PING, PONG = 0x81, 0x82, 0x88, 0x89, 0x8A
-"""The first byte of a WebSocket frame that is not fragmented."""
 _CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
 _UPGRADE = {
     "Connection": "Upgrade",
@@ -51,10 +52,8 @@ class Target:
 
 
 def build_frame(payload: bytes, kind: int = BINARY) -> bytes:
-    """Return a client's WebSocket frame. Its mask of zeros saves time here, but none in the server."""
-    size = len(payload)
-    length = bytes([0x80 + size]) if size < 126 else b"\xfe" + size.to_bytes(2)
-    return bytes([kind]) + length + bytes(4) + payload
+    """Return a client's WebSocket frame."""
+    return websocket.build_frame(kind, payload, mask=b"mask")
 
 
 class Connection(asyncio.Protocol):
@@ -114,12 +113,9 @@ class Connection(asyncio.Protocol):
 
     def _take_frame(self) -> bool:
         buffer = self._buffer
-        if len(buffer) < 2:
+        if (header := parse_header(buffer)) is None:
             return False
-        kind, start, size = buffer[0], 2, buffer[1]
-        if size >= 126:
-            start = 4 if size == 126 else 10
-            size = int.from_bytes(buffer[2:start])
+        kind, (start, size) = buffer[0] ^ FINAL, header  # a fragment matches no opcode
         if len(buffer) < start + size:
             return False
         payload, self._buffer = buffer[start : start + size], buffer[start + size :]
@@ -130,7 +126,7 @@ class Connection(asyncio.Protocol):
         elif kind == CLOSE:
             self._abort(f"close code {int.from_bytes(payload[:2])} {payload[2:]!r}")
         else:
-            self._abort(f"unexpected frame {kind:#x}")
+            self._abort(f"unexpected frame {buffer[0]:#x}")
         return True
 
     def _abort(self, reason: str) -> None:

@@ -190,6 +190,8 @@ class ShareProxy:
         With ``acceptance``, the request is a handshake, and the guest gets that response if the gateway accepts it.
         """
         body = await self._limits.body(request) if request.method == "POST" else None
+        # Only the gateway can tell the agent from another holder of its ticket, so its limits take over from here.
+        self._limits.agents.release(connection_of(request))
         gateway = self._gateway()
         # Forward the raw path, so that the gateway routes the request exactly as the guest has sent it.
         url = type(request.rel_url)(f"{gateway.url}{path}?{request.rel_url.raw_query_string}", encoded=True)

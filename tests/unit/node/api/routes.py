@@ -21,6 +21,7 @@ from agentworld_node.node import Node
 from agentworld_node.supervisor.ports import free_port
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS
+from tests.socket_proxy import socket_proxy
 from tests.unit.client.governing import assign_key
 from tests.unit.node.material import WORLD, identity, now_ms
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
@@ -115,8 +116,8 @@ class Gate:
     running: RunningNode
     node: Node
 
-    def __init__(self, world: MemoryWorld, route: str, stack: AsyncExitStack):
-        self.world, self.route, self._stack = world, route, stack
+    def __init__(self, world: MemoryWorld, route: str, stack: AsyncExitStack, *, has_proxy: bool = False):
+        self.world, self.route, self._stack, self._has_proxy = world, route, stack, has_proxy
         self._folder = world.material.folder
         self._policy = AccessPolicy(internal_key=INTERNAL_KEY.secret, clients=ClientRules(tokens=GRANTS))
 
@@ -152,7 +153,7 @@ class Gate:
     def stall_intake(self) -> asyncio.Event:
         """Keep submitted actions in the gateway's queue until the returned event is set."""
         gateway, go_on = self.node.gateway, asyncio.Event()
-        verify = gateway._verify_submitted
+        verify = gateway.clients._verify_submitted
         self.stalled_rounds = 0
 
         async def verify_later(actions: Any) -> Any:
@@ -160,7 +161,7 @@ class Gate:
             await go_on.wait()
             return await verify(actions)
 
-        gateway._verify_submitted = verify_later
+        gateway.clients._verify_submitted = verify_later
         return go_on
 
     async def open(
@@ -169,6 +170,8 @@ class Gate:
         """Return a client with a connection of its own. By default, it waits for commits."""
         session = await self._stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout()))
         url = self.running.url.replace("http", "https") if tls else self.running.url
+        if self._has_proxy and not tls:
+            url = (await self._stack.enter_async_context(socket_proxy(self.node.http_port))).url
         headers = (headers or {}) | ({"Authorization": f"Bearer {token}"} if token else {})
         options = {"headers": headers, "params": {"wait": "committed"} | query, "ssl": tls or True}
         if self.route == "http":
@@ -193,6 +196,6 @@ async def ask_over(route: str, running: RunningNode, action: ActionEnvelope) -> 
 
 
 @asynccontextmanager
-async def open_gate(world: MemoryWorld, route: str) -> AsyncIterator[Gate]:
+async def open_gate(world: MemoryWorld, route: str, *, has_proxy: bool = False) -> AsyncIterator[Gate]:
     async with AsyncExitStack() as stack:
-        yield Gate(world, route, stack)
+        yield Gate(world, route, stack, has_proxy=has_proxy)

@@ -122,7 +122,7 @@ async def test_a_proxy_without_working_sockets_is_tried_with_backoff_and_delays_
             started_at = now()  # virtual time
             await commit(client, *moves(ada))
             assert now() - started_at < action_sender.HANDSHAKE_SECONDS / 2
-    assert proxy.posts == 16
+    assert proxy.posts == 13  # the first four actions share a request
     assert 2 <= len(proxy.handshakes) <= 4
 
 
@@ -204,7 +204,7 @@ async def test_an_action_that_is_given_up_raises_429_and_does_not_block_later_on
 @pytest.mark.parametrize(("error", "patience"), [(Busy("is full"), 60), (Paused("is paused", retry_after_ms=10), 1)])
 async def test_actions_outlast_a_busy_node_or_a_long_pause_in_order(world, monkeypatch, error, patience):
     node, ada, _ = world
-    monkeypatch.setattr(node.node.gateway, "_admission_error", lambda: error)
+    monkeypatch.setattr(node.node.gateway.clients, "_admission_error", lambda: error)
     asyncio.get_running_loop().call_later(2.5, monkeypatch.undo)
     async with socket_proxy(node.node.http_port) as proxy, GatewayClient(proxy.url, patience=patience) as client:
         await assert_committed_once_in_order(node, client, moves(ada, 4))

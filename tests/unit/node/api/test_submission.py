@@ -1,12 +1,14 @@
 """The guarantees of a submission hold on both routes, ``POST /v1/actions`` and ``GET /v1/socket``.
 
 test_client_memory.py has the limits on memory for both, and backup/test_pruning.py the actions in pruned blocks.
+test_python_client_order.py has a proxy that fails.
 """
 
 from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
 
 import pytest
 
@@ -37,9 +39,10 @@ from tests.waiting import eventually
 __all__ = ["clock"]
 
 
-@pytest.fixture(params=ROUTES)
+@pytest.fixture(params=itertools.product(ROUTES, ("direct", "proxy")), ids="-".join)
 async def gate(alone, request):
-    async with open_gate(alone, request.param) as gate:
+    route, path = request.param
+    async with open_gate(alone, route, has_proxy=path == "proxy") as gate:
         yield gate
 
 
