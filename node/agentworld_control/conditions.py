@@ -584,8 +584,8 @@ ACCESS_PENDING = "AccessPending"
 #: Event: Warning.
 TOKEN_UNUSABLE = "TokenUnusable"  # noqa: S105 - a reason, not a secret
 
-#: Some nodes cannot fetch the signing keys of `spec.gateway.access.players.issuer`. They keep the last keys for 24
-#: hours, and answer other tokens of that issuer with 503. Tickets still work.
+#: Some nodes cannot fetch the signing keys of an issuer in `spec.gateway.access.players`. They keep the last keys for
+#: 24 hours, and answer other tokens of that issuer with 503. Tickets and other issuers still work.
 #: Action: Correct the issuer's URL, `spec.trust.caBundle` or the network, or wait until the issuer is back.
 #: Event: Warning.
 ISSUER_UNAVAILABLE = "IssuerUnavailable"

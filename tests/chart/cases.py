@@ -452,6 +452,7 @@ def peers(*items: Any, **others: Any) -> dict[str, Any]:
 
 
 ISSUER = {"issuer": "https://login.example.com/", "audience": "aurora", "claims": {"groups": "players"}}
+LISTED_ISSUER = ISSUER | {"idClaim": "email", "claims": {"groups": ["staff", "players"]}}
 
 
 def players(fields: dict[str, Any], **access: Any) -> dict[str, Any]:
@@ -509,6 +510,8 @@ EXPOSURE = [
     Case("tickets beside a shared token", players({}, tokens=[{"name": "all", "role": "Player"}]),
          Rule("!(has(self.players)")),
     Case("an issuer", players(ISSUER)),
+    Case("two issuers", players(ISSUER | {"issuers": [LISTED_ISSUER | {"issuer": "https://ci.example.com"}]})),
+    Case("an issuer in both fields", players(ISSUER | {"issuers": [LISTED_ISSUER]}), Rule("i.issuer != self.issuer")),
     Case("an issuer on loopback", players(ISSUER | {"issuer": "http://localhost:8180/realms/games"})),
     Case("an issuer without TLS", players(ISSUER | {"issuer": "http://localhost.example.com"}),
          format_of("spec.gateway.access.players.issuer")),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
+import json
 import re
 from collections.abc import Mapping
 from typing import Annotated, ClassVar
@@ -10,9 +12,28 @@ from typing import Annotated, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretEntry, SecretName
-from agentworld_core.manifests.fields import Rule, choice, duration, integer, items, matching, section, string_map, text
+from agentworld_core.manifests.fields import (
+    Check,
+    Rule,
+    choice,
+    duration,
+    integer,
+    items,
+    mapping,
+    matching,
+    read_parts,
+    required,
+    section,
+    string_map,
+    text,
+)
 
 MAX_TOKENS = 64
+MAX_ISSUERS = 8
+MAX_CLAIMS = 32
+MAX_CLAIM_VALUES = 4096
+MAX_CLAIMS_BYTES = 192 * 1024
+"""The size of the claims of all issuers as JSON. They are part of the access policy, which must fit into a Secret."""
 INTERNAL_PORT = 8081
 """The number of the internal port in a pod."""
 
@@ -80,6 +101,61 @@ class TokenSpec:
             )
 
 
+issuer_url = matching(
+    _ISSUER_PATTERN,
+    "is not the URL of an issuer",
+    "use https://host/path, without a query. Only 127.0.0.1 and localhost may use http://",
+    limit=512,
+)
+_claim_values = items(required(text(512, minLength=1)), MAX_CLAIM_VALUES, minItems=1)
+
+
+def _parse_claim_values(value: object) -> tuple[str, ...]:
+    if isinstance(value, str | int):
+        spelling = value if isinstance(value, str) else json.dumps(value)
+        raise InvalidField("must be a list", value=value, remedy=f"write {json.dumps([spelling])}")
+    if not value:
+        raise InvalidField("allows no value", remedy="list the allowed values, or use ['*'] to allow any")
+    return tuple(_claim_values(value))
+
+
+def _parse_allowed_claims(value: object) -> dict[str, tuple[str, ...]]:
+    claims = mapping(value)
+    if not 1 <= len(claims) <= MAX_CLAIMS:
+        remedy = "say who may play, as in {groups: [players]}. To admit every account of the issuer, use {sub: ['*']}"
+        raise InvalidField(f"must have 1 to {MAX_CLAIMS} claims", remedy=remedy)
+    return read_parts((str(name), _parse_claim_values, values) for name, values in claims.items())
+
+
+_allowed_claims = Check(
+    _parse_allowed_claims, {"type": "object", "minProperties": 1, "maxProperties": MAX_CLAIMS}, _claim_values
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class IssuerSpec:
+    """An issuer of player tokens, and the accounts of it that may play."""
+
+    #: URL of the issuer, exactly as in the claim iss of its tokens.
+    issuer: Annotated[str, issuer_url]
+    #: Value that the claim aud must contain.
+    audience: Annotated[str, text(256, minLength=1)]
+    #: Claim that identifies a player, such as repository_id. Changing it changes the agent IDs.
+    id_claim: Annotated[str, text(256)] = "sub"
+    #: Allowed values of each claim, such as groups: [staff, players]. Every claim must match one of its values, in the
+    #: same way as in players.claims.
+    claims: Annotated[Mapping[str, tuple[str, ...]], _allowed_claims]
+
+    def __post_init__(self) -> None:
+        if self.issuer.endswith(DISCOVERY_PATH):
+            remedy = f"use {self.issuer.removesuffix(DISCOVERY_PATH)}"
+            raise InvalidField("is the URL of the issuer's discovery document", field="issuer", remedy=remedy)
+        for name, patterns in self.claims.items():
+            for pattern in patterns:
+                if pattern.count("*") > 1:
+                    raise InvalidField("may contain only one *", field=f"claims.{name}", value=pattern)
+
+
 @dataclass(frozen=True, kw_only=True)
 class PlayersSpec:
     """The signed tokens (JWT) that bind a client to one agent. Tickets are always accepted."""
@@ -89,29 +165,26 @@ class PlayersSpec:
             "has(self.issuer) == has(self.audience) && has(self.issuer) == (has(self.claims) && size(self.claims) > 0)",
             "set issuer, audience and claims together. To admit every account of the issuer, use claims: {sub: '*'}",
         ),
+        Rule(
+            "!has(self.issuer) || !has(self.issuers) || self.issuers.all(i, i.issuer != self.issuer)",
+            "is also listed in issuers: keep only that entry",
+            ".issuer",
+        ),
     )
 
     #: URL of an OpenID Connect provider or of the cluster's ServiceAccount issuer, exactly as in the claim iss of its
     #: tokens. The agent ID of such a token is derived from its claims iss and sub.
-    issuer: Annotated[
-        str,
-        matching(
-            _ISSUER_PATTERN,
-            "is not the URL of an issuer",
-            "use https://host/path, without a query. Only 127.0.0.1 and localhost may use http://",
-            limit=512,
-        ),
-    ] = ""
+    issuer: Annotated[str, issuer_url] = ""
     #: Value that the claim aud must contain. Use a value that no other World or service accepts. Required with issuer.
     audience: Annotated[str, text(256)] = ""
     #: Claims that a token must have, such as groups: players. A claim matches if it equals the value, or is a list that
     #: contains it. One * in a value matches any text, and a dot in a name selects a nested claim. Required with issuer.
     claims: Annotated[Mapping[str, str], string_map(512)] = dataclasses.field(default_factory=dict)
+    #: Issuers whose tokens are accepted, instead of issuer or in addition to it. For these, the claims email and
+    #: phone_number count only if the token marks them as verified.
+    issuers: Annotated[tuple[IssuerSpec, ...], items(section(IssuerSpec), MAX_ISSUERS, unique_by=["issuer"])] = ()
 
     def __post_init__(self) -> None:
-        if self.issuer.endswith(DISCOVERY_PATH):
-            remedy = f"use {self.issuer.removesuffix(DISCOVERY_PATH)}"
-            raise InvalidField("is the URL of the issuer's discovery document", field="issuer", remedy=remedy)
         if not self.issuer and (self.audience or self.claims):
             raise InvalidField("is required with audience and claims", field="issuer", remedy="set it, or remove them")
         if self.issuer and not self.audience:
@@ -120,9 +193,21 @@ class PlayersSpec:
         if self.issuer and not self.claims:
             remedy = "say who may play, as in {groups: players}. To admit every account of the issuer, use {sub: '*'}"
             raise InvalidField("is required with issuer", field="claims", remedy=remedy)
-        for name, pattern in self.claims.items():
-            if pattern.count("*") > 1:
-                raise InvalidField("may contain only one *", field=f"claims.{name}", value=pattern)
+        if any(entry.issuer == self.issuer for entry in self.issuers):
+            raise InvalidField("is also listed in issuers", field="issuer", remedy="keep only that entry")
+        if len(json.dumps([dict(entry.claims) for entry in self.all_issuers])) > MAX_CLAIMS_BYTES:
+            remedy = "admit a group or a pattern instead of listing each account"
+            raise InvalidField(f"has more than {MAX_CLAIMS_BYTES // 1024} KiB of claims", remedy=remedy)
+
+    # Release 0.3.0 knows only issuer, audience and claims, and its nodes ignore other fields. A restriction beside
+    # these three would not hold there. Further settings therefore belong into issuers, whose tokens such nodes refuse.
+    @functools.cached_property
+    def all_issuers(self) -> tuple[IssuerSpec, ...]:
+        """The issuer that ``issuer``, ``audience`` and ``claims`` describe, if any, followed by ``issuers``."""
+        if not self.issuer:
+            return self.issuers
+        claims = {name: (pattern,) for name, pattern in self.claims.items()}
+        return (IssuerSpec(issuer=self.issuer, audience=self.audience, claims=claims), *self.issuers)
 
 
 @dataclass(frozen=True, kw_only=True)

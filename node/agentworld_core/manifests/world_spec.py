@@ -504,6 +504,11 @@ class GatewaySpec(FollowerSpec):
         """The settings of player tokens, or None if the World accepts none."""
         return self.access.players if self.access else None
 
+    @property
+    def issuer_urls(self) -> list[str]:
+        """The URLs of all issuers whose player tokens are accepted."""
+        return [entry.issuer for entry in self.players.all_issuers] if self.players else []
+
 
 @dataclass(frozen=True, kw_only=True)
 class ObserversSpec(FollowerSpec):

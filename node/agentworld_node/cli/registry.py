@@ -43,6 +43,7 @@ SECTIONS: dict[str, dict[str, str]] = {
 MORE_SECTIONS: dict[str, dict[str, str]] = {
     "Clients": {
         "keys": "Generate, show, replace and list keys",
+        "accounts": "Convert between the accounts of an identity provider and agent IDs",
         "types": "Generate Python or TypeScript types for actions and events",
         "show": "View an archive in the web UI",
         "transcripts": "Verify the transcripts of LLM agents against the ledger",

@@ -1,1 +1,1 @@
-"""The verification of player tokens, and the signing keys of their issuer."""
+"""The verification of player tokens, and the signing keys of their issuers."""

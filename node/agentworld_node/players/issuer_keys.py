@@ -1,31 +1,25 @@
-"""Fetch and cache the signing keys of an OpenID Connect issuer.
+"""Cache the signing keys of a World's issuers.
 
 The keys are fetched periodically, so that a key that the issuer withdraws stops working. They are also fetched when no
 cached key verifies a token, because many issuers use a new key as soon as they publish it. During an outage, the last
-keys stay valid for KEY_LIFETIME_MS. They are kept only in memory.
+keys stay valid for KEY_LIFETIME_MS. They are kept only in memory. Each issuer has its own cache and its own fetch, so
+that a slow issuer delays no other.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
-import aiohttp
-
-from agentworld_client.errors import unreachable
 from agentworld_client.status import ISSUER_PENDING
-from agentworld_client.util.ca_bundle import create_tls_context
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_core.access import MAX_KEY_SET_BYTES, PlayerRules
+from agentworld_core.access import PlayerRules
 from agentworld_core.backoff import backoff_delay
-from agentworld_core.errors import InvalidField, NotAvailable
-from agentworld_core.manifests.access_spec import DISCOVERY_PATH, is_secure_url
-from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD
-from agentworld_node.players.signatures import SigningKey, parse_key_set
-from agentworld_node.util.proxies import proxy_for
+from agentworld_core.errors import NotAvailable
+from agentworld_node.players.discovery import FETCH_TIMEOUT_SECONDS, KeySource, load_keys
+from agentworld_node.players.signatures import MIN_RSA_BITS, SigningKey
 
 log = logging.getLogger(__name__)
 
@@ -34,55 +28,53 @@ MIN_FETCH_INTERVAL_MS = 5_000
 """The shortest time between two fetches. Anyone can cause one, by sending a token with an unknown key."""
 MAX_RETRY_INTERVAL_MS = 60_000
 KEY_LIFETIME_MS = 86_400_000
-FETCH_TIMEOUT_SECONDS = 10.0
 MAX_WAITING_REQUESTS = 1024
+"""The number of requests that may wait for a fetch. Each issuer has an equal part."""
 POLL_SECONDS = 1.0
 """The interval at which the policy is checked for another issuer."""
+_NO_KEYS = f"its key set has no signing key of the type EC, Ed25519, or RSA with at least {MIN_RSA_BITS} bits"
 
 
 class IssuerKeys:
-    """The signing keys of the issuer in a node's current access policy. ``run`` keeps them up to date."""
+    """The signing keys of the issuers in a node's current access policy. ``run`` keeps them up to date."""
 
     def __init__(self, rules: Callable[[], PlayerRules | None], *, clock_ms: Callable[[], int] = monotonic_ms):
         self._rules, self._clock_ms = rules, clock_ms
-        self._keys: tuple[SigningKey, ...] = ()
-        self._keys_issuer = ""
-        self._fetched_at_ms = 0
-        self._attempted_rules: PlayerRules | None = None
-        self._attempted_at_ms = 0
-        self._failures = 0
-        self._failure = ""
-        self._waiters: set[asyncio.Future[bool]] = set()
+        self._applied_rules: PlayerRules | None = None
+        self._caches: dict[str, _KeyCache] = {}
+        self._key_sets: list[tuple[SigningKey, ...]] = []
+        self._all_keys: tuple[SigningKey, ...] = ()
         self._is_wanted = asyncio.Event()
 
     @property
     def keys(self) -> tuple[SigningKey, ...]:
-        """The valid keys. There are none before the first fetch from the current issuer, and after a long outage."""
-        rules = self._rules()
-        if rules is None or rules.issuer != self._keys_issuer:
-            return ()
-        is_expired = not rules.issuer_keys and self._clock_ms() - self._fetched_at_ms >= KEY_LIFETIME_MS
-        return () if is_expired else self._keys
+        """The valid keys of all issuers, for noticing a change. It stays the same object until there is one."""
+        key_sets = [cache.keys for cache in self._current_caches().values()]
+        if key_sets != self._key_sets:
+            self._key_sets, self._all_keys = key_sets, tuple(key for keys in key_sets for key in keys)
+        return self._all_keys
+
+    def keys_of(self, issuer: str) -> tuple[SigningKey, ...]:
+        """Return the valid keys of an issuer. There are none before the first fetch, and after a long outage."""
+        cache = self._current_caches().get(issuer)
+        return () if cache is None else cache.keys
 
     @property
     def problem(self) -> str:
-        """Why the last fetch has failed, ISSUER_PENDING before the first one, and otherwise an empty string."""
-        rules = self._rules()
-        if rules is None or not rules.issuer:
-            return ""
-        if rules != self._attempted_rules:
-            return ISSUER_PENDING
-        if not self._failure:
-            return ""
-        effect = "The keys of the last 24 hours stay in use" if self.keys else "None of its tokens is accepted"
-        return f"{self._failure}. {effect}"
+        """Each failing issuer with its cause, or else ISSUER_PENDING before a first fetch, or else an empty string."""
+        problems = {issuer: cache.problem for issuer, cache in self._current_caches().items() if cache.problem}
+        if failures := [f"{issuer}: {problem}" for issuer, problem in problems.items() if problem != ISSUER_PENDING]:
+            return "; ".join(failures)
+        return ISSUER_PENDING if problems else ""
 
-    async def refresh(self) -> bool:
-        """Wait for a fetch that starts after this call. Return whether it has succeeded."""
-        if len(self._waiters) >= MAX_WAITING_REQUESTS:
+    async def refresh(self, issuer: str) -> bool:
+        """Wait for a fetch from an issuer that starts after this call. Return whether it has given a key set."""
+        caches = self._current_caches()
+        cache = caches.get(issuer)
+        if cache is None or len(cache.waiters) >= MAX_WAITING_REQUESTS // len(caches):
             return False
         waiter: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._waiters.add(waiter)
+        cache.waiters.add(waiter)
         self._is_wanted.set()
         try:
             # A fetch may be running already, and ours then follows it.
@@ -91,95 +83,110 @@ class IssuerKeys:
         except TimeoutError:
             return False
         finally:
-            self._waiters.discard(waiter)
+            cache.waiters.discard(waiter)
 
     async def run(self) -> None:
-        """Fetch the keys whenever that is due, until canceled."""
-        while True:
-            self._is_wanted.clear()
-            rules = self._rules()
-            if rules is not None and rules.issuer and self._is_due(rules):
-                await self._update(rules)
-                continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(POLL_SECONDS):
-                    await self._is_wanted.wait()
+        """Fetch the keys of each issuer whenever that is due, until canceled."""
+        async with asyncio.TaskGroup() as fetches:
+            while True:
+                self._is_wanted.clear()
+                for cache in self._current_caches().values():
+                    if cache.is_due:
+                        cache.fetch = fetches.create_task(cache.update())
+                        cache.fetch.add_done_callback(lambda _: self._is_wanted.set())
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_SECONDS):
+                        await self._is_wanted.wait()
 
-    def _is_due(self, rules: PlayerRules) -> bool:
-        if rules != self._attempted_rules:
+    def _current_caches(self) -> Mapping[str, _KeyCache]:
+        """Return the cache of each issuer in the current policy. An issuer that stays in the policy keeps its keys."""
+        rules = self._rules()
+        if rules is self._applied_rules:
+            return self._caches
+        previous, self._caches, self._applied_rules = self._caches, {}, rules
+        for source in () if rules is None else _key_sources(rules):
+            cache = self._caches[source.issuer] = previous.pop(source.issuer, None) or _KeyCache(source, self._clock_ms)
+            cache.source = source
+        for cache in previous.values():
+            cache.close()
+        return self._caches
+
+
+def _key_sources(rules: PlayerRules) -> list[KeySource]:
+    return [
+        KeySource(issuer=entry.issuer, key_set=rules.key_set_of(entry.issuer), ca_bundle=rules.ca_bundle)
+        for entry in rules.all_issuers
+    ]
+
+
+class _KeyCache:
+    """The keys of one issuer, the outcome of its last fetch, and the requests that wait for the next one."""
+
+    def __init__(self, source: KeySource, clock_ms: Callable[[], int]):
+        self.source, self._clock_ms = source, clock_ms
+        self.waiters: set[asyncio.Future[bool]] = set()
+        self.fetch: asyncio.Task[None] | None = None
+        self._keys: tuple[SigningKey, ...] = ()
+        self._fetched_at_ms = 0
+        self._attempted_source: KeySource | None = None
+        self._attempted_at_ms = 0
+        self._failures = 0
+        self._failure = ""
+
+    @property
+    def keys(self) -> tuple[SigningKey, ...]:
+        is_expired = not self.source.key_set and self._clock_ms() - self._fetched_at_ms >= KEY_LIFETIME_MS
+        return () if is_expired else self._keys
+
+    @property
+    def problem(self) -> str:
+        if self.source != self._attempted_source:
+            return ISSUER_PENDING
+        if not self._failure:
+            return ""
+        effect = "The keys of the last 24 hours stay in use" if self.keys else "None of its tokens is accepted"
+        return f"{self._failure}. {effect}"
+
+    @property
+    def is_due(self) -> bool:
+        if self.fetch is not None and not self.fetch.done():
+            return False
+        if self.source != self._attempted_source:
             return True
-        if any(not waiter.done() for waiter in self._waiters):
-            interval_ms = 0 if rules.issuer_keys else MIN_FETCH_INTERVAL_MS
+        if any(not waiter.done() for waiter in self.waiters):
+            interval_ms = 0 if self.source.key_set else MIN_FETCH_INTERVAL_MS
         elif self._failures:
             interval_ms = backoff_delay(self._failures, initial=MIN_FETCH_INTERVAL_MS, maximum=MAX_RETRY_INTERVAL_MS)
         else:
             interval_ms = REFRESH_INTERVAL_MS
         return self._clock_ms() - self._attempted_at_ms >= interval_ms
 
-    async def _update(self, rules: PlayerRules) -> None:
-        waiters = list(self._waiters)
+    async def update(self) -> None:
+        source, waiters = self.source, list(self.waiters)
         try:
-            keys = await _load_keys(rules)
+            keys = await load_keys(source)
         except NotAvailable as error:
-            if error.message != self._failure:
-                log.warning("failed to fetch the signing keys of the issuer %s: %s", rules.issuer, error.message)
-            self._failure = error.message
-            self._failures += 1
+            failure, has_key_set = error.message, False
         else:
-            sources = [key.source for key in keys]
-            if self._failure or sources != [key.source for key in self._keys]:
-                log.info("loaded %d signing keys of the issuer %s", len(keys), rules.issuer)
-            self._keys, self._keys_issuer, self._fetched_at_ms = keys, rules.issuer, self._clock_ms()
-            self._failure, self._failures = "", 0
-        self._attempted_rules, self._attempted_at_ms = rules, self._clock_ms()
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(not self._failure)
+            if keys and (self._failure or [key.source for key in keys] != [key.source for key in self._keys]):
+                log.info("loaded %d signing keys of the issuer %s", len(keys), source.issuer)
+            # A set without a usable key is not an outage. The issuer has withdrawn all of its earlier keys.
+            self._keys, self._fetched_at_ms = keys, self._clock_ms()
+            failure, has_key_set = ("" if keys else _NO_KEYS), True
+        if failure and failure != self._failure:
+            log.warning("failed to fetch the signing keys of the issuer %s: %s", source.issuer, failure)
+        self._failure = failure
+        self._failures = self._failures + 1 if failure else 0
+        self._attempted_source, self._attempted_at_ms = source, self._clock_ms()
+        _release(waiters, has_key_set=has_key_set)
+
+    def close(self) -> None:
+        if self.fetch is not None:
+            self.fetch.cancel()
+        _release(list(self.waiters), has_key_set=False)
 
 
-async def _load_keys(rules: PlayerRules) -> tuple[SigningKey, ...]:
-    """Return the keys in the policy, or else fetch them from the issuer. Raise NotAvailable with the cause."""
-    try:
-        return parse_key_set(rules.issuer_keys or await _fetch_key_set(rules))
-    except InvalidField as error:
-        raise NotAvailable(f"its key set {error.message}") from None
-
-
-async def _fetch_key_set(rules: PlayerRules) -> bytes:
-    url = rules.issuer.removesuffix("/") + DISCOVERY_PATH
-    try:
-        async with asyncio.timeout(FETCH_TIMEOUT_SECONDS), aiohttp.ClientSession() as session:
-            url = _find_key_set_url(await _get(session, url, rules.ca_bundle), rules.issuer)
-            return await _get(session, url, rules.ca_bundle)
-    except aiohttp.ClientConnectorCertificateError as error:
-        remedy = f"check its host name and expiry, and add a private CA to {CA_BUNDLE_FIELD}"
-        raise NotAvailable(f"the TLS certificate of {url} is not trusted; {remedy}") from error
-    except (aiohttp.ClientError, OSError, ValueError) as error:
-        raise NotAvailable(unreachable(url, error).message) from error
-
-
-def _find_key_set_url(document: bytes, issuer: str) -> str:
-    """Return ``jwks_uri`` from a discovery document, which must be that of exactly this issuer."""
-    try:
-        fields = json.loads(document)
-        named_issuer, url = fields["issuer"], fields["jwks_uri"]
-    except (ValueError, LookupError, TypeError, RecursionError):
-        raise NotAvailable(f"its {DISCOVERY_PATH} is not an OpenID Connect discovery document") from None
-    if named_issuer != issuer:
-        raise NotAvailable(f"it calls itself {named_issuer!r:.200}; use exactly that text as the issuer")
-    if not isinstance(url, str) or not is_secure_url(url) or (issuer.startswith("https:") and url.startswith("http:")):
-        raise NotAvailable(f"its jwks_uri {url!r:.200} is not an HTTPS URL")
-    return url[:2048]
-
-
-async def _get(session: aiohttp.ClientSession, url: str, ca_bundle: str) -> bytes:
-    tls = await asyncio.to_thread(create_tls_context, ca_bundle)
-    async with session.get(url, ssl=tls, proxy=await proxy_for(url), allow_redirects=False) as response:
-        if response.status != 200:
-            raise NotAvailable(f"{url} returned HTTP {response.status}")
-        body = b""
-        while chunk := await response.content.read(MAX_KEY_SET_BYTES):
-            body += chunk
-            if len(body) > MAX_KEY_SET_BYTES:
-                raise NotAvailable(f"{url} returned more than {MAX_KEY_SET_BYTES} bytes")
-        return body
+def _release(waiters: list[asyncio.Future[bool]], *, has_key_set: bool) -> None:
+    for waiter in waiters:
+        if not waiter.done():
+            waiter.set_result(has_key_set)

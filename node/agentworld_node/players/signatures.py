@@ -20,6 +20,9 @@ MAX_KEYS = 100
 MIN_RSA_BITS = 2048
 _RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 ALGORITHMS = (*_RSA_ALGORITHMS, "ES256", "ES384", "ES512", "EdDSA")
+_TOKEN_TYPES = ("jwt", "at+jwt", "id_token+jwt", "jose", "jws")
+"""The values of the header ``typ`` in ID tokens and access tokens."""
+_OTHER_KEYCLOAK_TYPES = ("Logout", "Refresh", "Offline")
 # The core checks the times and the subject, because it gets the time as an argument.
 _UNCHECKED_CLAIMS: Any = {f"verify_{name}": False for name in ("exp", "nbf", "iat", "sub", "jti")}
 
@@ -39,7 +42,7 @@ class UnverifiedToken:
     """The fields of a token that select its key. Anyone can have written them."""
 
     text: str
-    issuer: object
+    issuer: str
     algorithm: str
     key_id: object
 
@@ -61,25 +64,41 @@ def parse_token(token: str) -> UnverifiedToken:
         remedy = "copy the whole link or token again"
         error = invalid_token_error("is damaged or incomplete", is_ticket=False)
         raise Unauthenticated(error.message, remedy=remedy, reason=error.reason) from None
-    header = decoded["header"]
+    header, issuer = decoded["header"], decoded["payload"].get("iss")
     parsed = UnverifiedToken(
-        text=token, issuer=decoded["payload"].get("iss"), algorithm=str(header.get("alg")), key_id=header.get("kid")
+        text=token,
+        issuer=issuer if isinstance(issuer, str) else "",
+        algorithm=str(header.get("alg")),
+        key_id=header.get("kid"),
     )
     if parsed.algorithm not in ALGORITHMS:
         raise parsed.error(f"is not signed with one of the algorithms {', '.join(ALGORITHMS)}")
+    if "crit" in header:
+        raise parsed.error("has the header crit, but no extension is supported")
+    if _has_other_purpose(header, decoded["payload"]):
+        raise parsed.error("is neither an ID token nor an access token, according to its typ or its claim events")
     return parsed
 
 
+def _has_other_purpose(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bool:
+    """Return whether a token is not for signing in. A logout token has the same key and audience as an ID token."""
+    if str(header.get("typ") or "jwt").lower().removeprefix("application/") not in _TOKEN_TYPES:
+        return True
+    # The header is optional in logout tokens and other security events (RFC 8417), which name their event by a URI.
+    events = claims.get("events")
+    is_security_event = isinstance(events, dict) and any(":" in name for name in events)
+    return is_security_event or claims.get("typ") in _OTHER_KEYCLOAK_TYPES
+
+
 def parse_key_set(document: str | bytes) -> tuple[SigningKey, ...]:
-    """Return the usable signing keys of a JSON Web Key Set. Raise InvalidField if it has none."""
+    """Return the usable signing keys of a JSON Web Key Set, which may be none. Raise InvalidField if it is no set."""
     try:
-        entries = json.loads(document)["keys"][:MAX_KEYS]
+        entries = json.loads(document)["keys"]
     except (ValueError, LookupError, TypeError, RecursionError):
-        raise InvalidField("is not a JSON Web Key Set") from None
-    keys = tuple(key for entry in entries if isinstance(entry, dict) and (key := _parse_key(entry)))
-    if not keys:
-        raise InvalidField(f"has no signing key of the type EC, Ed25519, or RSA with at least {MIN_RSA_BITS} bits")
-    return keys
+        entries = None
+    if not isinstance(entries, list):
+        raise InvalidField("is not a JSON Web Key Set")
+    return tuple(key for entry in entries[:MAX_KEYS] if isinstance(entry, dict) and (key := _parse_key(entry)))
 
 
 def ticket_signing_key(public_key: str) -> SigningKey:
@@ -91,6 +110,9 @@ def ticket_signing_key(public_key: str) -> SigningKey:
 def _parse_key(entry: dict[str, Any]) -> SigningKey | None:
     """Return None for a key that cannot be used. A set may also have keys for encryption, or of unknown types."""
     if entry.get("use", "sig") != "sig" or "d" in entry:  # with d, everyone has the private key
+        return None
+    operations = entry.get("key_ops")
+    if operations is not None and not (isinstance(operations, list) and "verify" in operations):
         return None
     try:
         key = jwt.PyJWK(entry)

@@ -44,7 +44,7 @@ class Sinks:
     missing: tuple[str, ...] = ()
     egress: tuple[Rule, ...] = ()
     issuer_egress: tuple[Rule, ...] = ()
-    """The rules with which all nodes reach the issuer of the players' tokens."""
+    """The rules with which all nodes reach the players' issuers. A key set on another host must have the same port."""
     bundle_problems: tuple[str, ...] = ()
     """The reason why ``spec.trust.caBundle`` cannot be used, if any."""
 
@@ -53,7 +53,7 @@ def referenced_objects(world: World, restored: RestoreSpec | None = None) -> lis
     """Return the Secrets and CA bundle of a World's sinks and buckets, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
     secrets = [("Secret", namespace, reference.name) for reference in _secret_entries(world, restored)]
-    services = [service_of_url(url, namespace) for url in (*_urls(world, restored), *_issuer_urls(world))]
+    services = [service_of_url(url, namespace) for url in (*_urls(world, restored), *world.spec.gateway.issuer_urls)]
     bundles = [("ConfigMap", namespace, world.spec.trust.entry.name)] if world.spec.trust.entry else []
     return list(dict.fromkeys([*secrets, *bundles, *(reference for reference in services if reference is not None)]))
 
@@ -89,7 +89,7 @@ def plan_sinks(
         secret=secret if data else None,
         missing=tuple(missing),
         egress=_egress_rules(_urls(world, restored), namespace, referenced),
-        issuer_egress=_egress_rules(_issuer_urls(world), namespace, referenced),
+        issuer_egress=_egress_rules(world.spec.gateway.issuer_urls, namespace, referenced),
         bundle_problems=tuple(bundle_problems),
     )
 
@@ -127,12 +127,6 @@ def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
         # The rule for an external name depends only on the port, so it also covers the regional endpoints.
         urls += [item["value"] for item in variables if item.get("value")] or ["https://sts.amazonaws.com"]
     return urls
-
-
-def _issuer_urls(world: World) -> list[str]:
-    """Return the URL of the players' issuer. Its key set may be on another host, but usually has the same port."""
-    players = world.spec.gateway.players
-    return [players.issuer] if players and players.issuer else []
 
 
 def _egress_rules(

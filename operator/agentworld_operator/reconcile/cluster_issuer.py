@@ -55,5 +55,5 @@ class ClusterIssuer:
         Until the first successful read, the keys of the ``previous`` policy stay, so that no agent is locked out.
         """
         if not self.url:
-            return previous.issuer_keys if previous and previous.issuer == issuer else ""
+            return previous.key_set_of(issuer) if previous else ""
         return self._key_set if issuer == self.url else ""

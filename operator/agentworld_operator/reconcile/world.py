@@ -43,7 +43,6 @@ from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
 from agentworld_operator.reconcile.access import (
     access_references,
-    issuer_of,
     parse_access_settings,
     reconcile_access,
     update_access_early,
@@ -210,7 +209,7 @@ async def _reconcile_valid_world(
         startups=nodes.startups,
         facts=written.facts if _is_steady(written.world_status) else None,
         has_throttled=written.has_throttled,
-        issuer_revision=issuer_revision if issuer_of(world) else None,
+        issuer_revision=issuer_revision if world.spec.gateway.issuer_urls else None,
         degraded_reason=degraded_reason_of(written.world_status),
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),

@@ -89,6 +89,26 @@ async def test_the_keys_of_the_cluster_follow_a_rollover_and_outlast_an_outage_a
     assert restarted.key_set_of("https://login.example.com", players) == ""
 
 
+async def test_the_cluster_and_other_issuers_each_get_their_keys_or_their_route():
+    harness, authority = await running(1, **with_players({})), Authority()
+    serve_issuer(harness, "old")
+    bundle = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca", "namespace": "default"}}
+    harness.kube.put({**bundle, "data": {"ca.crt": authority.pem}})
+    urls = ["https://id.example.com:8443", CLUSTER, "https://ci.example.com:9443"]
+    issuers = [{"issuer": url, "audience": "aurora", "claims": {"sub": ["*"]}} for url in urls[1:]]
+    trust = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
+    harness.apply("World", "aurora", **with_players({"issuer": urls[0], **REQUIRED, "issuers": issuers}, trust=trust))
+    await harness.settle()
+    players = policy_of(harness).players
+    assert [bool(players.key_set_of(url)) for url in urls] == [False, True, False]
+    assert players.issuer_keys == "", "a node of 0.3.0 would trust the cluster's keys for the first issuer"
+    assert ClusterIssuer().key_set_of(CLUSTER, players) == players.key_set_of(CLUSTER)
+    assert (players.ca_bundle.strip(), condition(harness)) == (authority.pem.strip(), APPLIED)
+    assert harness.kube.read("World", "aurora")["status"]["access"]["players"]["issuers"] == urls
+    egress = harness.kube.read("NetworkPolicy", "aurora-gateway")["spec"]["egress"]
+    assert {8443, 9443} <= {port["port"] for rule in egress for port in rule.get("ports", ())}
+
+
 async def test_nodes_can_reach_and_trust_another_issuer():
     harness, authority = await running(1, **with_players({})), Authority()
     serve_issuer(harness, "old")

@@ -12,6 +12,7 @@ from aiohttp.test_utils import TestServer
 
 from agentworld_client.status import ISSUER_PENDING
 from agentworld_core.access import MAX_KEY_SET_BYTES, PlayerRules
+from agentworld_core.manifests.access_spec import IssuerSpec
 from agentworld_node.players import issuer_keys
 from agentworld_node.players.issuer_keys import KEY_LIFETIME_MS, MIN_FETCH_INTERVAL_MS, REFRESH_INTERVAL_MS, IssuerKeys
 from tests.signing_keys import IssuerKey
@@ -26,7 +27,7 @@ class Issuer:
     def __init__(self):
         self.key, self.now_ms, self.fetches = IssuerKey(), 0, 0
         self.discovery, self.respond = {}, lambda: web.json_response({"keys": [self.key.jwk()]})
-        self.rules = None
+        self.rules, self.is_stalled, self.may_continue = None, asyncio.Event(), asyncio.Event()
         self.cache = IssuerKeys(lambda: self.rules, clock_ms=lambda: self.now_ms)
 
     def trust(self, url):
@@ -37,6 +38,10 @@ class Issuer:
         if request.path == "/realm/.well-known/openid-configuration":
             self.fetches += 1
             return web.json_response({"issuer": self.url, "jwks_uri": f"{self.url}keys", **self.discovery})
+        if request.path.startswith("/realm/slow"):
+            self.is_stalled.set()
+            await self.may_continue.wait()
+            return web.Response(status=504)
         return self.respond()
 
     @property
@@ -68,7 +73,7 @@ async def test_a_withdrawn_key_is_dropped_without_any_request(issuer):
 
 async def test_many_tokens_with_unknown_keys_cause_one_fetch_and_their_number_is_limited(issuer, monkeypatch):
     monkeypatch.setattr(issuer_keys, "MAX_WAITING_REQUESTS", 50)
-    waiting = [asyncio.create_task(issuer.cache.refresh()) for _ in range(51)]
+    waiting = [asyncio.create_task(issuer.cache.refresh(issuer.url)) for _ in range(51)]
     assert await waiting.pop() is False
     assert issuer.fetches == 1
     issuer.now_ms += MIN_FETCH_INTERVAL_MS
@@ -89,6 +94,41 @@ async def test_keys_outlast_an_outage_for_a_day(issuer):
     await eventually(lambda: issuer.cache.keys and not issuer.cache.problem, "the recovery")
 
 
+@pytest.mark.parametrize("keys", [[], [IssuerKey().jwk() | {"use": "enc"}]], ids=["empty", "encryption"])
+async def test_a_set_without_signing_keys_withdraws_all_keys(issuer, keys):
+    issuer.respond = lambda: web.json_response({"keys": keys})
+    issuer.now_ms += MIN_FETCH_INTERVAL_MS
+    assert await issuer.cache.refresh(issuer.url)
+    assert issuer.key_ids == []
+    assert "its key set has no signing key" in issuer.cache.problem
+
+
+async def test_an_issuer_that_hangs_or_fails_affects_no_other(issuer, monkeypatch):
+    monkeypatch.setattr(issuer_keys, "MAX_WAITING_REQUESTS", 3)
+    slow, cluster, cluster_key, keys = f"{issuer.url}slow", f"{issuer.url}cluster", IssuerKey(), issuer.cache.keys
+    issuer.rules = dataclasses.replace(
+        issuer.rules,
+        issuers=tuple(IssuerSpec(issuer=url, audience="game", claims={"sub": ("*",)}) for url in (slow, cluster)),
+        key_sets={cluster: json.dumps({"keys": [cluster_key.jwk()]})},
+    )
+    assert issuer.cache.keys == keys
+    waiting = asyncio.create_task(issuer.cache.refresh(slow))
+    await issuer.is_stalled.wait()
+    assert not await issuer.cache.refresh(slow)
+    issuer.key = IssuerKey()
+    issuer.now_ms += MIN_FETCH_INTERVAL_MS
+    assert await issuer.cache.refresh(issuer.url)
+    key_ids = [[key.key_id for key in issuer.cache.keys_of(url)] for url in (issuer.url, slow, cluster)]
+    assert key_ids == [[issuer.key.key_id], [], [cluster_key.key_id]]
+    assert (waiting.done(), issuer.cache.problem) == (False, ISSUER_PENDING)
+
+    issuer.may_continue.set()
+    assert not await waiting
+    assert issuer.cache.problem.startswith(f"{slow}: ")
+    issuer.rules = dataclasses.replace(issuer.rules, issuers=())
+    assert (issuer.key_ids, issuer.cache.problem) == ([issuer.key.key_id], "")
+
+
 async def test_the_keys_of_a_former_issuer_verify_nothing(issuer):
     issuer.rules = dataclasses.replace(issuer.rules, issuer=f"{issuer.url}other")
     assert issuer.key_ids == []
@@ -99,7 +139,7 @@ async def test_the_keys_of_a_former_issuer_verify_nothing(issuer):
 async def test_keys_in_the_policy_replace_the_fetch_and_do_not_expire(issuer):
     key = IssuerKey()
     issuer.rules = dataclasses.replace(issuer.rules, issuer_keys=json.dumps({"keys": [key.jwk()]}))
-    assert await issuer.cache.refresh()
+    assert await issuer.cache.refresh(issuer.url)
     issuer.now_ms += 2 * KEY_LIFETIME_MS
     assert (issuer.key_ids, issuer.fetches) == ([key.key_id], 1)
 
@@ -113,13 +153,14 @@ async def test_keys_in_the_policy_replace_the_fetch_and_do_not_expire(issuer):
         ({}, {"status": 302, "headers": {"Location": "/elsewhere"}}, "returned HTTP 302"),
         ({}, {"body": b" " * (MAX_KEY_SET_BYTES + 1)}, "returned more than"),
         ({}, {"body": b"<html>"}, "its key set is not a JSON Web Key Set"),
-        ({}, {"body": b'{"keys": []}'}, "its key set has no signing key"),
+        ({}, {"body": b'{"keys": "none"}'}, "its key set is not a JSON Web Key Set"),
+        ({"issuer": "https://login.invalid/{tenantid}/v2.0"}, {}, "name each single tenant as an issuer"),
     ],
-    ids=["issuer", "plain", "number", "redirect", "size", "html", "empty"],
+    ids=["issuer", "plain", "number", "redirect", "size", "html", "text", "tenants"],
 )
 async def test_a_bad_answer_is_reported_and_keeps_the_cached_keys(issuer, discovery, response, problem):
     issuer.discovery, issuer.respond = discovery, lambda: web.Response(**response)
     issuer.now_ms += MIN_FETCH_INTERVAL_MS
-    assert not await issuer.cache.refresh()
+    assert not await issuer.cache.refresh(issuer.url)
     assert problem in issuer.cache.problem
     assert issuer.key_ids == [issuer.key.key_id]

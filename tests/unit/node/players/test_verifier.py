@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey
 from agentworld_core.access import PlayerRules
 from agentworld_core.errors import InvalidField, Unauthenticated, Unauthorized
+from agentworld_core.manifests.fields import as_manifest, read_spec
 from agentworld_core.player_claims import CLOCK_SKEW_MS, check_required_claims, provider_agent_id
 from agentworld_node.players.signatures import parse_key_set
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey
@@ -36,7 +37,8 @@ def key_set(*entries):
 
 
 def identify(token, *, now_ms=NOW_MS, rules=RULES, keys=None):
-    return PlayerVerifier(SimpleNamespace(keys=keys or key_set(KEY.jwk()))).identify(rules, token, now_ms=now_ms)
+    issuer_keys = SimpleNamespace(keys_of=lambda _issuer: keys or key_set(KEY.jwk()))
+    return PlayerVerifier(issuer_keys).identify(rules, token, now_ms=now_ms)
 
 
 def encode_part(value):
@@ -76,6 +78,8 @@ def test_a_token_without_a_key_id_is_tried_with_every_key():
         ({"exp": True}, "no valid claim exp"),
         ({"exp": NOW_MS // 1000 - 60}, "has expired"),
         ({"nbf": NOW_MS // 1000 + 61}, "not valid yet"),
+        ({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}, "neither an ID token"),
+        ({"typ": "Refresh"}, "neither an ID token"),
         ({"sub": None}, "no valid claim sub"),
         ({"sub": ""}, "no valid claim sub"),
         ({"sub": "\ud800"}, "no valid claim sub"),
@@ -86,6 +90,82 @@ def test_a_token_with_a_wrong_claim_is_refused(changes, problem):
     with pytest.raises(Unauthenticated, match=problem) as raised:
         identify(sign_json(claims))
     assert raised.value.reason == "invalid_token"
+
+
+def test_only_id_tokens_and_access_tokens_are_accepted():
+    for kind in (None, "JWT", "at+jwt", "application/AT+JWT"):
+        assert identify(KEY.sign(CLAIMS, typ=kind)) == ADA
+    for kind in ("logout+jwt", "application/secevent+jwt", "dpop+jwt", "token-introspection+jwt"):
+        with pytest.raises(Unauthenticated, match="neither an ID token"):
+            identify(KEY.sign(CLAIMS, typ=kind))
+    with pytest.raises(Unauthenticated):
+        identify(KEY.sign(CLAIMS, crit=["policy"], policy=1))
+
+
+def listing(*entries):
+    """Return rules with these entries in ``issuers``, as a node reads them from its file."""
+    issuers = [{"issuer": ISSUER, "audience": "game", "claims": {"sub": ["*"]}} | entry for entry in entries]
+    rules = read_spec(PlayerRules, {"worldName": "aurora", "issuers": issuers})
+    return read_spec(PlayerRules, json.loads(json.dumps(as_manifest(rules))))
+
+
+def test_each_issuer_has_its_own_keys_audience_and_agents():
+    google, google_key = "https://accounts.google.com", IssuerKey()
+    rules = listing({}, {"issuer": google, "audience": "web"})
+    keys = {ISSUER: key_set(KEY.jwk()), google: key_set(google_key.jwk())}
+    verifier = PlayerVerifier(SimpleNamespace(keys_of=keys.get))
+    assert verifier.identify(rules, KEY.sign(CLAIMS), now_ms=NOW_MS) == ADA
+    for spelling in (google, "accounts.google.com"):
+        claims = CLAIMS | {"iss": spelling, "aud": "web"}
+        assert verifier.identify(rules, google_key.sign(claims), now_ms=NOW_MS) == provider_agent_id(google, "1234")
+        with pytest.raises(UnknownSigningKey) as raised:
+            verifier.identify(rules, KEY.sign(claims), now_ms=NOW_MS)
+        assert raised.value.issuer == google
+    with pytest.raises(Unauthenticated, match="aud must contain game"):
+        verifier.identify(rules, KEY.sign(CLAIMS | {"aud": "web"}), now_ms=NOW_MS)
+    with pytest.raises(Unauthenticated, match="another issuer"):
+        verifier.identify(rules, KEY.sign(CLAIMS | {"iss": "login.example.com"}), now_ms=NOW_MS)
+
+
+def test_the_identifying_claim_gives_all_branches_of_a_repository_one_agent():
+    rules = listing({"idClaim": "repository.id"})
+    main = identify(KEY.sign(CLAIMS | {"sub": "main", "repository": {"id": "1234"}}), rules=rules)
+    assert identify(KEY.sign(CLAIMS | {"sub": "dev", "repository": {"id": 1234}}), rules=rules) == main != ADA
+    for value in (None, "", True, 1.5, ["1234"], {}):
+        with pytest.raises(Unauthenticated, match=r"no valid claim repository\.id"):
+            identify(KEY.sign(CLAIMS | {"repository": {"id": value}}), rules=rules)
+
+
+@pytest.mark.parametrize("entry", [{"idClaim": "email"}, {"claims": {"email": ["bob@example.com", "KIM@example.com"]}}])
+def test_an_address_counts_only_if_it_is_verified(entry):
+    rules, claims = listing(entry), CLAIMS | {"email": "kim@example.com"}
+    kim = identify(KEY.sign(claims | {"email_verified": True}), rules=rules)
+    assert identify(KEY.sign(claims | {"email": "Kim@Example.com", "xms_edov": "true"}), rules=rules) == kim
+    for flag in (None, False, "false"):
+        with pytest.raises(Unauthorized, match="email is not verified"):
+            identify(KEY.sign(claims | {"email_verified": flag}), rules=rules)
+    assert identify(KEY.sign(claims), rules=dataclasses.replace(RULES, claims={"email": "kim@*"})) == ADA
+
+
+def test_a_letter_that_only_resembles_another_gives_another_address():
+    with pytest.raises(Unauthorized):
+        check_required_claims({"email": "\N{KELVIN SIGN}im@example.com"}, {"email": ["kim@example.com"]})
+
+
+@pytest.mark.parametrize(
+    ("claims", "problem"),
+    [
+        ({}, "say who may play"),
+        ({"groups": []}, "allows no value"),
+        ({"groups": "players"}, r'write \["players"\]'),
+        ({"id": [7]}, "put it in quotes"),
+        ({"sub": ["*a*"]}, "only one"),
+        ({"sub": ["a" * 500] * 400}, "KiB of claims"),
+    ],
+)
+def test_unusable_lists_of_values_are_refused(claims, problem):
+    with pytest.raises(InvalidField, match=problem):
+        listing({"claims": claims})
 
 
 def test_a_token_cannot_choose_its_own_key_or_algorithm():
@@ -120,10 +200,10 @@ def test_a_ticket_is_valid_for_one_world_and_one_key_until_it_expires():
 
 
 def test_a_remembered_token_is_refused_once_its_key_is_withdrawn():
-    issuer_keys, token = SimpleNamespace(keys=key_set(KEY.jwk())), KEY.sign(CLAIMS)
-    verifier = PlayerVerifier(issuer_keys)
+    issuer_keys, token = {ISSUER: key_set(KEY.jwk())}, KEY.sign(CLAIMS)
+    verifier = PlayerVerifier(SimpleNamespace(keys_of=issuer_keys.get))
     assert verifier.identify(RULES, token, now_ms=NOW_MS) == ADA
-    issuer_keys.keys = key_set(IssuerKey().jwk() | {"kid": KEY.key_id})
+    issuer_keys[ISSUER] = key_set(IssuerKey().jwk() | {"kid": KEY.key_id})
     with pytest.raises(UnknownSigningKey):
         verifier.identify(RULES, token, now_ms=NOW_MS)
 
@@ -133,6 +213,9 @@ def test_keys_that_are_unfit_for_signatures_are_left_out():
         IssuerKey("RS256", bits=1024).jwk(),
         IssuerKey().jwk(private=True),
         IssuerKey().jwk() | {"use": "enc"},
+        IssuerKey().jwk() | {"key_ops": ["encrypt"]},
+        IssuerKey().jwk() | {"key_ops": []},
+        IssuerKey().jwk() | {"key_ops": "verify"},
         IssuerKey().jwk() | {"alg": "none"},
         IssuerKey().jwk() | {"alg": ["ES256"]},
         {"kty": "oct", "k": "c2VjcmV0"},
@@ -141,8 +224,8 @@ def test_keys_that_are_unfit_for_signatures_are_left_out():
         {"kty": "ML-DSA"},
         "text",
     ]
-    assert [key.key_id for key in key_set(*unfit, KEY.jwk())] == [KEY.key_id]
-    for document in (json.dumps({"keys": unfit}), "<html>", "[]", '{"keys": {}}', '{"keys": null}', "[" * 9999):
+    assert [key.key_id for key in key_set(*unfit, KEY.jwk() | {"key_ops": ["verify"]})] == [KEY.key_id]
+    for document in ("<html>", "[]", '{"keys": {}}', '{"keys": null}', "[" * 9999):
         with pytest.raises(InvalidField):
             parse_key_set(document)
 
@@ -187,6 +270,7 @@ ACCOUNT = {
     ],
 )
 def test_required_claims(required, is_met):
+    required = {name: ("other", pattern) for name, pattern in required.items()}
     if is_met:
         assert check_required_claims(ACCOUNT, required) is None
     else:
