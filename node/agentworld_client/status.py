@@ -248,6 +248,18 @@ def _members_seen(value: object) -> tuple[MemberSeen, ...]:
 
 
 @dataclass(frozen=True, kw_only=True)
+class UnrecordedBan:
+    """A ban in the ledger for which the node's access policy does not revoke the agents' tokens yet."""
+
+    ban_id: str = _json_field(_text)
+    agent_ids: tuple[str, ...] = _json_field(_texts)
+
+
+def _bans(value: object) -> tuple[UnrecordedBan, ...]:
+    return tuple(map(_parser_for(UnrecordedBan), _items(value)))
+
+
+@dataclass(frozen=True, kw_only=True)
 class OpenProposal:
     """A proposal that can still be applied, with the governance keys that have created or approved it."""
 
@@ -457,6 +469,8 @@ class NodeStatus:
     """The revision of the access policy that the node enforces; empty if it has none."""
     issuer_problem: str = _json_field(_text)
     """Why the node has failed to fetch the signing keys of the players' issuer, or ``pending`` before its first try."""
+    unrecorded_bans: tuple[UnrecordedBan, ...] = _json_field(_bans)
+    """The bans for which the control plane has yet to revoke player tokens."""
 
     @property
     def in_sync(self) -> bool:

@@ -35,6 +35,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
 from agentworld_core.manifests.world_spec import WorldSpec
+from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations
 
 CERTIFICATE_RECHECK_MS = 3_600_000
 """The longest time between two checks of a certificate's dates, which covers a clock that is set forward."""
@@ -64,9 +65,12 @@ class AccessInputs:
     """False while a gateway or observer runs without the internal key, because ``Members`` would cut it off."""
     ticket_key: str = ""
     """The public half of the stored ticket key. It is empty if there is none."""
-    issuer_keys: str = ""
-    """The key set of the players' issuer, if that issuer is the cluster. Nodes may not read it from the API server."""
+    key_sets: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The key set of each issuer, by URL. It is empty except for the cluster, whose keys nodes may not read."""
     ca_bundle: str = ""
+    revocations: TokenRevocations = NO_REVOCATIONS
+    open_requests: tuple[str, ...] = ()
+    """The entries of the ticket Secret that request a revocation which is not in ``revocations``."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -85,6 +89,8 @@ class AccessPlan:
     """The condition reason for ``policy.tls.problem``, or an empty string."""
     due_ms: int | None
     """The Unix time in milliseconds at which the plan or its conditions may change without an edit."""
+    is_enforced: bool = False
+    """Whether every running node has reported that it enforces this policy."""
 
 
 def referenced_secrets(spec: WorldSpec) -> list[str]:
@@ -109,6 +115,7 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
         internal_key=inputs.internal_key,
         clients=ClientRules(anonymous=access.anonymous, tokens=grants) if access else None,
         players=_plan_players(inputs),
+        revocations=None if inputs.revocations == NO_REVOCATIONS else inputs.revocations,
         tls=certificate,
         peers="Members" if is_closed else "Anyone",
         allowed_peers=spec.network.allowed_peers if is_closed else (),
@@ -125,6 +132,7 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
         problems=(*(problem for token in tokens for problem in token.problems), *duplicates, *_ticket_problems(inputs)),
         certificate_reason=certificate_reason,
         due_ms=min(filter(None, [certificate_due_ms, *(grant.expires_at for grant in grants)]), default=None),
+        is_enforced=inputs.revisions is not None and set(inputs.revisions.values()) <= {policy.revision},
     )
 
 
@@ -132,20 +140,27 @@ def _plan_players(inputs: AccessInputs) -> PlayerRules | None:
     players = inputs.spec.gateway.players
     if players is None:
         return None
+    must_fetch = not all(inputs.key_sets.get(url) for url in inputs.spec.gateway.issuer_urls)
     return PlayerRules(
         issuer=players.issuer,
         audience=players.audience,
         claims=players.claims,
+        issuers=players.issuers,
         world_name=inputs.world_name,
         ticket_key=inputs.ticket_key,
-        issuer_keys=inputs.issuer_keys,
-        ca_bundle=inputs.ca_bundle if players.issuer and not inputs.issuer_keys else "",
+        issuer_keys=inputs.key_sets.get(players.issuer, ""),
+        key_sets={url: keys for url, keys in inputs.key_sets.items() if keys and url != players.issuer},
+        ca_bundle=inputs.ca_bundle if must_fetch else "",
     )
 
 
 def _ticket_problems(inputs: AccessInputs) -> list[str]:
     if inputs.spec.gateway.players is None or inputs.ticket_key:
-        return []
+        return [
+            f"the entry {entry} of Secret {ticket_secret_name(inputs.world_name)} has revoked nothing. It must list"
+            " agent IDs, as in ada,bob, and the operator must be able to update that Secret"
+            for entry in inputs.open_requests
+        ]
     problem = (
         f"no ticket is accepted, because Secret {ticket_secret_name(inputs.world_name)} cannot be written. If another"
         " Secret has that name, rename it. Otherwise check the namespace's quota and admission policies"

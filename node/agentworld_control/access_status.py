@@ -63,6 +63,10 @@ def access_status(spec: WorldSpec, plan: AccessPlan) -> dict[str, Any]:
         status["players"] = {"ticketSecretName": ticket_secret_name(policy.players.world_name)}
         if policy.players.issuer:
             status["players"]["issuer"] = policy.players.issuer
+        if spec.gateway.issuer_urls:
+            status["players"]["issuers"] = spec.gateway.issuer_urls
+        if policy.revocations is not None and plan.is_enforced:
+            status["players"]["revocationSerial"] = policy.revocations.serial
     if plan.tokens:
         status["tokens"] = [_describe_token(token) for token in plan.tokens]
     if spec.gateway.tls is not None:
@@ -111,6 +115,8 @@ def _check_applied(
         waits.append(f"{listing(unprotected)} must restart, and until then every client is admitted there")
     if behind:
         waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
+    if behind and plan.policy.revocations is not None:
+        waits.append("a node of release 0.3.0 accepts revoked player tokens until it is upgraded")
     if plan.policy.peers != spec.network.peers:
         waits.append("the peer network stays open until all gateways and observers have restarted")
     if fetching := sorted(name for name, problem in issuer_problems.items() if problem == ISSUER_PENDING):
@@ -120,8 +126,8 @@ def _check_applied(
     failing = sorted(name for name, problem in issuer_problems.items() if problem and name not in (*fetching, *behind))
     if failing:
         problem = (
-            f"{listing(failing)} cannot fetch the signing keys of spec.gateway.access.players.issuer:"
-            f" {issuer_problems[failing[0]]:.500}. Check that URL, and that the nodes can reach it"
+            f"{listing(failing)} cannot fetch the signing keys of an issuer in spec.gateway.access.players:"
+            f" {issuer_problems[failing[0]]:.2000}. Check that URL, and that the nodes can reach it"
         )
         return false(kind, reasons.ISSUER_UNAVAILABLE, "; ".join([problem, *waits]))
     if waits:

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.player_claims import TICKET_ISSUER
+from agentworld_core.token_revocations import SERIAL_CLAIM
 
 TICKET_LIFETIME_MS = 30 * 86_400_000
 TICKET_KEY_ENTRY = "key"
@@ -45,16 +46,20 @@ class TicketKey:
         """The key with which nodes verify tickets, as 64 hexadecimal digits."""
         return self._private_key().public_key().public_bytes_raw().hex()
 
-    def issue(self, world_name: str, agent_id: str, *, now_ms: int) -> str:
-        """Sign a ticket for an agent, which is valid for TICKET_LIFETIME_MS."""
+    def issue(
+        self, world_name: str, agent_id: str, *, now_ms: int, lifetime_ms: int = TICKET_LIFETIME_MS, serial: int = 0
+    ) -> str:
+        """Sign a ticket for an agent. ``serial`` is that of the world's latest revocation, which then spares it."""
         import jwt  # the operator stores the key but issues no tickets, so its image has no PyJWT
 
         claims = {
             "iss": TICKET_ISSUER,
             "aud": world_name,
             "sub": agent_id,
-            "exp": (now_ms + TICKET_LIFETIME_MS) // 1000,
+            "exp": (now_ms + lifetime_ms) // 1000,
         }
+        if serial:
+            claims[SERIAL_CLAIM] = serial
         # Without the optional header typ, the QR code of a link is smaller.
         return jwt.encode(claims, self._private_key(), algorithm="EdDSA", headers={"typ": None})
 

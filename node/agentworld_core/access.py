@@ -34,10 +34,12 @@ from agentworld_core.manifests.fields import (
     read_spec,
     redacted,
     section,
+    string_map,
     text,
     unique_strings,
 )
 from agentworld_core.manifests.trust_spec import MAX_CA_BUNDLE_BYTES
+from agentworld_core.token_revocations import TokenRevocations
 
 ACCESS_FILE = "access.json"
 """The name of the file that holds the ``AccessPolicy``."""
@@ -174,8 +176,14 @@ class PlayerRules(PlayersSpec):
     """The public key that verifies tickets. It is empty if the control plane could not store the private key."""
     issuer_keys: Annotated[str, text(MAX_KEY_SET_BYTES)] = ""
     """The issuer's JSON Web Key Set if the control plane supplies it. Otherwise each node fetches the keys itself."""
+    key_sets: Annotated[Mapping[str, str], string_map(MAX_KEY_SET_BYTES)] = dataclasses.field(default_factory=dict)
+    """The same for the entries of ``issuers``, by URL. A node of 0.3.0 would trust ``issuer_keys`` for ``issuer``."""
     ca_bundle: Annotated[str, text(MAX_CA_BUNDLE_BYTES)] = ""
     """The CAs of ``spec.trust.caBundle``, for nodes that fetch the keys. Gateways have no other copy of them."""
+
+    def key_set_of(self, issuer: str) -> str:
+        """Return the key set that the control plane supplies for an issuer, or an empty string."""
+        return self.issuer_keys if issuer == self.issuer else self.key_sets.get(issuer, "")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -202,6 +210,8 @@ class AccessPolicy:
     internal_key: Annotated[str, _hex_256] = dataclasses.field(repr=False)
     clients: ClientRules | None = None
     players: PlayerRules | None = None
+    revocations: TokenRevocations | None = None
+    """A node of a release that ignores this field computes another revision, so it never counts as up to date."""
     tls: ServerCertificate | None = None
     peers: Annotated[str, choice("Anyone", "Members")] = "Anyone"
     allowed_peers: Annotated[tuple[str, ...], unique_strings(text(128), 256)] = ()

@@ -233,6 +233,11 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     (ticket,) = json.loads(vault.plugin("share", "vault", "--player=ada", f"--public={vault.url}", "-ojson"))["tickets"]
     account_token = namespace.kubectl("create", "token", "default", "--audience=vault").strip()
     assert [vault.status_code(token, "/v1/player/world") for token in (ticket["token"], account_token)] == [200, 200]
+    leaked, options = ticket["token"], ("--revoke=ada", "--player=ada", f"--public={vault.url}", "-ojson")
+    replaced = json.loads(vault.plugin("share", "vault", *options))
+    (ticket,) = replaced["tickets"]
+    assert replaced["revoked"][0]["registered"] is not None, "the agent was looked up"
+    assert [vault.status_code(token, "/v1/player/world") for token in (leaked, ticket["token"])] == [401, 200]
     ticket_key = namespace.read_secret("vault-tickets", "key")
     namespace.kubectl("delete", "secret", "vault-tickets")
     vault.wait("the ticket is revoked", lambda: vault.status_code(ticket["token"], "/v1/player/world") == 401)

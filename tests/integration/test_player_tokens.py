@@ -137,6 +137,15 @@ async def check_tickets(local: LocalWorld, url: str) -> None:
     assert await register(url, bob["token"], "ada") == "other_agent"
     assert await register(url, ada["token"], "ada") == "registered"
 
+    async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {ada['token']}"}) as session:
+        socket = await session.ws_connect(f"{link}/v1/socket", ssl=False)
+        result = await run_cli("share", "--data", str(local.data), "--revoke=ada,adda", "--player=ada", "-ojson")
+        assert await present(link, ada["token"]) == (401, "the ticket is revoked")
+        assert (await socket.receive(timeout=60)).data == aiohttp.WSCloseCode.POLICY_VIOLATION
+    assert "no agent has registered as adda." in result.stderr
+    assert await present(link, json.loads(result.stdout)["tickets"][0]["token"]) == (200, "ada")
+    assert await present(link, bob["token"]) == (200, "bob")
+
     renewed = await share(local, "--renew", "--player", "ada")
     assert await present(url, renewed["tickets"][0]["token"]) == (200, "ada")
     assert await present(url, ada["token"]) == (401, "the ticket is revoked, incomplete, or for another world")
@@ -169,6 +178,10 @@ async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: P
         await check_flawed_tokens_are_refused(url, provider)
         assert await register(url, await provider.token("bob"), ada) == "other_agent"
         assert await register(url, of_old_key, ada) == "registered"
+
+        await share(local, "--revoke", ada)
+        assert await present(url, of_old_key) == (401, "the token is revoked")
+        of_old_key = await provider.token("ada")
 
         # The first token of a new key works at once, and the old key works for as long as it is published.
         await provider.start(new_key, old_key)

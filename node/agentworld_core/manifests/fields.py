@@ -673,7 +673,7 @@ def parse_duration(text: object, *, field: str) -> int:
     if matched is None:
         # Other spellings are recognized only to suggest a correction. Accepting them here would allow manifests that
         # the CRD's pattern rejects on Kubernetes.
-        guessed_ms = _guess_duration(text) if isinstance(text, str) else None
+        guessed_ms = guess_duration(text) if isinstance(text, str) else None
         general_remedy = "use h, m, s or ms in this order, such as 1h, 1m30s, 1.5s or 500ms"
         remedy = f"write {format_duration(guessed_ms)}" if guessed_ms else general_remedy
         raise InvalidField("is not a duration", field=field, value=text, remedy=remedy)
@@ -699,7 +699,7 @@ def format_duration(milliseconds: int) -> str:
     return text
 
 
-def _guess_duration(text: str) -> int | None:
+def guess_duration(text: str) -> int | None:
     """Return the milliseconds of a duration in an unsupported spelling, such as ``10 sec``, ``1d`` or ``PT10S``.
 
     Returns None if the text is not recognized.

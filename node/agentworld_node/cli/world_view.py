@@ -250,7 +250,7 @@ def print_access(state: WorldState) -> None:
         tls = f"Secret {certificate['secretName']}, no usable certificate"
     pairs = [("TLS", tls), ("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
     if "players" in access:
-        issuer = access["players"].get("issuer")
+        issuer = ", ".join(access["players"].get("issuers", ())) or access["players"].get("issuer")
         pairs.append(("players", f"tickets, and tokens of {issuer}" if issuer else "tickets"))
     for token in access.get("tokens", ()):
         parts = [token["role"], token.get("file") or f"Secret {token['secretName']}"]
@@ -271,15 +271,22 @@ def print_links(state: WorldState, *, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the link to play and usage hints.
 
     If the rules have secrets, the link to play is the one with the role Player. In a world with tickets, that link
-    works only together with a ticket, so it is left out.
+    works only together with a ticket, so it is left out unless the tokens of an issuer work too.
     """
     links, has_secrets, has_tickets = state.shared, state.may_have_secrets, state.has_tickets
     if not links:
         return
     if has_tickets:
+        if state.access["players"].keys() & {"issuer", "issuers"}:
+            links = {**links, "account": links["player"]}
         links = {**links, "player": f"name the players: {ticket_command(state)}"}
         watch_label = "shows all secrets" if has_secrets else "to watch"
-        names = {"player": "to play", "look": watch_label, "play": "shows all, can take any free ID"}
+        names = {
+            "account": "to play with an issuer's token",
+            "player": "to play",
+            "look": watch_label,
+            "play": "shows all, can take any free ID",
+        }
     elif has_secrets:
         names = {"player": "to play", "look": "shows all secrets", "play": "shows all secrets, can act"}
     else:

@@ -9,20 +9,23 @@ from __future__ import annotations
 import json
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.status import NodeStatus
 from agentworld_client.util.ca_bundle import read_ca_bundle
 from agentworld_client.util.own_files import delete_own
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
 from agentworld_control.access_status import access_status
 from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
 from agentworld_control.tickets import TicketKey
+from agentworld_control.token_revocations import update_revocations
 from agentworld_core.access import AccessPolicy
 from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
+from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_node.supervisor import layout
 from agentworld_node.supervisor.access_secrets import read_access_secrets
 from agentworld_node.supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
@@ -31,6 +34,7 @@ from agentworld_node.supervisor.world_dir import WorldDir
 log = logging.getLogger(__name__)
 
 TICKET_KEY_FILE = f"{ACCESS_DIR}/ticket-key"
+REVOCATIONS_FILE = f"{ACCESS_DIR}/revocations.json"
 
 
 def read_ticket_key(folder: Path) -> TicketKey | None:
@@ -39,6 +43,14 @@ def read_ticket_key(folder: Path) -> TicketKey | None:
         return TicketKey.parse((folder / TICKET_KEY_FILE).read_bytes())
     except FileNotFoundError:
         return None
+
+
+def read_revocations(folder: Path) -> bytes:
+    """Return the stored revocations of player tokens in a world directory, which are empty if there are none."""
+    try:
+        return (folder / REVOCATIONS_FILE).read_bytes()
+    except FileNotFoundError:
+        return b""
 
 
 class AccessStore:
@@ -51,8 +63,25 @@ class AccessStore:
         self._internal_key = ""
         self._last: tuple[AccessInputs, AccessPlan] | None = None
 
-    def update(self, world: World, revisions: Revisions, *, may_close_peers: bool, now_ms: int) -> AccessPlan:
-        """Write the policy and the generated tokens that the World and its Secrets call for, and return the plan."""
+    def update(
+        self,
+        world: World,
+        revisions: Revisions,
+        *,
+        may_close_peers: bool,
+        now_ms: int,
+        statuses: Iterable[NodeStatus] = (),
+        revoke: Collection[str] = (),
+    ) -> AccessPlan:
+        """Write the policy and the generated tokens that the World and its Secrets call for, and return the plan.
+
+        The player tokens of the agents in ``revoke`` are revoked, as are those of the bans in ``statuses``.
+        """
+        previous = self._world_dir.read(self._world_dir.access_file, _parse_policy)
+        stored = read_revocations(self._world_dir.folder)
+        revocations = update_revocations(stored, previous, agent_ids=revoke, statuses=statuses, now_ms=now_ms)
+        if revocations != NO_REVOCATIONS:
+            self._world_dir.write(self._world_dir.folder / REVOCATIONS_FILE, revocations.encode())
         generated = self._world_dir.read(self._generated_file, _parse_generated) or {}
         referenced = {token_secret_name(world.name, name): data for name, data in generated.items()}
         inputs = AccessInputs(
@@ -61,9 +90,8 @@ class AccessStore:
             internal_key=self._ensure_internal_key(),
             referenced=referenced | read_access_secrets(self._world_dir, world.spec),
             generated=generated,
-            previous=self._world_dir.read(
-                self._world_dir.access_file, lambda data: AccessPolicy.from_dict(json.loads(data))
-            ),
+            previous=previous,
+            revocations=revocations,
             revisions=revisions,
             may_close_peers=may_close_peers,
             ticket_key=self._update_ticket_key(world),
@@ -127,8 +155,7 @@ class AccessStore:
         return key.public_key
 
     def _read_ca_bundle(self, world: World) -> str:
-        players = world.spec.gateway.players
-        if players is None or not players.issuer or world.spec.trust.entry is None:
+        if not world.spec.gateway.issuer_urls or world.spec.trust.entry is None:
             return ""
         try:
             return read_ca_bundle(self._world_dir.secrets_folder)
@@ -140,6 +167,10 @@ class AccessStore:
     def _save_token_files(self, generated: Mapping[str, SecretData]) -> None:
         for name, data in generated.items():
             self._world_dir.write(self._tokens_folder / name, data.get(TOKEN_KEY, b"") + b"\n")
+
+
+def _parse_policy(data: bytes) -> AccessPolicy:
+    return AccessPolicy.from_dict(json.loads(data))
 
 
 def _parse_generated(data: bytes) -> dict[str, SecretData]:

@@ -60,6 +60,10 @@ class ControlClient:
         """Start, change or stop sharing the world with guests, and return its share links."""
         return await self._request("POST", "/v1/share", dataclasses.asdict(request))
 
+    async def revoke_tokens(self, agent_ids: Sequence[str]) -> int:
+        """Revoke the player tokens that these agents have so far, and return the serial of the revocation."""
+        return int((await self._request("POST", "/v1/revoke", {"agents": list(agent_ids)}))["serial"])
+
     async def stop(self) -> None:
         """Ask the supervisor to stop all nodes and exit. This returns before the shutdown is complete."""
         await self._request("POST", "/v1/stop")

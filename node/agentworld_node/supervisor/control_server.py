@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agentworld_client.credentials import Endpoint
 from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_core.ids import is_id
 from agentworld_node.api.bodies import read_body
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
@@ -48,6 +49,10 @@ class Controllable(Protocol):
         """Start, change or stop sharing the world with guests."""
         ...
 
+    def revoke_tokens(self, agent_ids: Sequence[str]) -> int:
+        """Revoke the player tokens that these agents have so far, and return the serial of the revocation."""
+        ...
+
     def gateway_endpoint(self) -> Endpoint:
         """Return the endpoint at which the supervisor reaches the world's gateway."""
         ...
@@ -76,6 +81,7 @@ class ControlServer:
                 web.post("/v1/apply", self._handle_apply),
                 web.post("/v1/time", self._handle_time),
                 web.post("/v1/share", self._handle_share),
+                web.post("/v1/revoke", self._handle_revoke),
                 web.post("/v1/stop", self._handle_stop),
             ]
         )
@@ -155,6 +161,13 @@ class ControlServer:
             )
         await self._supervisor.share(ShareRequest(**body))
         return web.json_response(self._supervisor.state.shared)
+
+    async def _handle_revoke(self, request: web.Request) -> web.Response:
+        body = parse_json_body(await read_body(request))
+        names = body.get("agents") if isinstance(body, dict) else None
+        if not names or not isinstance(names, list) or not all(isinstance(name, str) and is_id(name) for name in names):
+            raise InvalidField("must be a list of agent IDs", field="agents")
+        return web.json_response({"serial": self._supervisor.revoke_tokens(names)})
 
     async def _handle_stop(self, _request: web.Request) -> web.Response:
         log.info("the supervisor received a stop request")

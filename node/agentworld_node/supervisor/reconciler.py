@@ -195,7 +195,7 @@ class WorldReconciler:
             result, access=self.describe_access(access_plan), access_conditions=tuple(conditions)
         )
 
-    def update_access(self) -> AccessPlan | None:
+    def update_access(self, *, revoke: Sequence[str] = ()) -> AccessPlan | None:
         """Write the access policy and return its plan, or return None if neither the World nor a node is protected."""
         world, protection = self.declared.world, self._fleet.protection
         if not world.spec.is_protected and not any(protection.values()):
@@ -203,7 +203,14 @@ class WorldReconciler:
             return None
         followers = [node_id for node_id in protection if node_id not in self._fleet.validators]
         may_close_peers = all(protection[node_id] for node_id in followers)
-        return self._access.update(world, self._access_revisions(), may_close_peers=may_close_peers, now_ms=unix_ms())
+        return self._access.update(
+            world,
+            self._access_revisions(),
+            may_close_peers=may_close_peers,
+            now_ms=unix_ms(),
+            statuses=self._poller.reachable(),
+            revoke=revoke,
+        )
 
     async def revoke_tickets(self) -> None:
         """Replace the ticket key, and wait a limited time until the nodes that respond enforce the new one."""

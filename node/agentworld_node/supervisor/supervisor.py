@@ -23,6 +23,7 @@ from pathlib import Path
 
 from agentworld_client.credentials import Endpoint
 from agentworld_client.governance import subscription_warnings
+from agentworld_client.links import add_audiences
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, as_agentworld_error
@@ -129,7 +130,22 @@ class Supervisor:
                 if request.renew and self._reconciler is not None:
                     await self._reconciler.revoke_tickets()
             finally:
-                self.state = dataclasses.replace(self.state, shared=self._share_links.links)
+                self._publish_links()
+
+    def _publish_links(self) -> None:
+        """Put the share links into ``state``. The players' link names the audiences whose tokens clients may send."""
+        links = dict(self._share_links.links)
+        if links and (players := self._declared.world.spec.gateway.players):
+            links["player"] = add_audiences(links["player"], [entry.audience for entry in players.all_issuers])
+        self.state = dataclasses.replace(self.state, shared=links)
+
+    def revoke_tokens(self, agent_ids: Sequence[str]) -> int:
+        """Revoke the player tokens that these agents have so far, and return the serial of the stored revocation."""
+        plan = None if self._reconciler is None else self._reconciler.update_access(revoke=agent_ids)
+        if plan is None or plan.policy.revocations is None:
+            raise NotAvailable("the world accepts no player tokens", remedy="check `agentworld status`")
+        self._wake.set()
+        return plan.policy.revocations.serial
 
     def stop(self) -> None:
         """Request a graceful shutdown. Further calls have no effect."""
@@ -249,6 +265,7 @@ class Supervisor:
         if not dry_run:
             self._world_dir.save_manifests(declared.manifests())
             self._declared = declared
+            self._publish_links()
             self.state = self._with_resources(dataclasses.replace(self.state, settled=False))
             self._wake.set()
         return applied

@@ -89,8 +89,12 @@ def read_internal_key(world: str, owned_secrets: Mapping[str, Object]) -> str:
 
 def read_ticket_key(world: str, owned_secrets: Mapping[str, Object]) -> TicketKey | None:
     """Return the ticket key, or None if its Secret is missing or damaged."""
-    secret = select_access_secrets(owned_secrets).get(ticket_secret_name(world), {})
-    return TicketKey.parse(data_of(secret).get(TICKET_KEY_ENTRY, b""))
+    return TicketKey.parse(read_ticket_entries(world, owned_secrets).get(TICKET_KEY_ENTRY, b""))
+
+
+def read_ticket_entries(world: str, owned_secrets: Mapping[str, Object]) -> Mapping[str, bytes]:
+    """Return the entries of the Secret with the ticket key, which also holds the revocations of player tokens."""
+    return data_of(select_access_secrets(owned_secrets).get(ticket_secret_name(world), {}))
 
 
 def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:

@@ -17,20 +17,23 @@ import dataclasses
 import logging
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
+from agentworld_client.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access, referenced_secrets
 from agentworld_control.access_status import access_conditions, access_status
 from agentworld_control.access_tokens import SecretData, token_secret_name
 from agentworld_control.conditions import Condition, false
 from agentworld_control.tickets import TicketKey, ticket_secret_name
+from agentworld_control.token_revocations import RECORD_ENTRY, read_requests, update_revocations
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
+from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.plan import access
 from agentworld_operator.plan.pod_state import is_protected, read_pod_state, rejects_access_file
@@ -63,20 +66,14 @@ class AccessResult:
 def access_references(world: World) -> list[Reference]:
     """Return the user's objects that hold the certificate, the tokens and the issuer's CAs of a World."""
     namespace, bundle = world.metadata.namespace, world.spec.trust.entry
-    bundles = [("ConfigMap", namespace, bundle.name)] if bundle and issuer_of(world) else []
+    bundles = [("ConfigMap", namespace, bundle.name)] if bundle and world.spec.gateway.issuer_urls else []
     return [*(("Secret", namespace, name) for name in referenced_secrets(world.spec)), *bundles]
-
-
-def issuer_of(world: World) -> str:
-    """Return the issuer of the player tokens that a World accepts, or an empty string."""
-    players = world.spec.gateway.players
-    return players.issuer if players else ""
 
 
 def _read_ca_bundle(world: World, referenced: Referenced) -> str:
     """Return the CAs that nodes trust for the players' issuer. The plan of the sinks reports an unusable bundle."""
     entry = world.spec.trust.entry
-    if entry is not None and issuer_of(world):
+    if entry is not None and world.spec.gateway.issuer_urls:
         with contextlib.suppress(InvalidField):
             return ca_bundle_of(entry, referenced.get(("ConfigMap", world.metadata.namespace, entry.name)))
     return ""
@@ -123,7 +120,7 @@ async def reconcile_access(
     writer = _AccessWriter(
         scope.context, applier, world, referenced, revisions=revisions, may_close_peers=_may_close_peers(scope)
     )
-    plan = await writer.write() if may_write else writer.plan()
+    plan = await writer.write(reports.statuses.values()) if may_write else writer.plan()
     due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
     if not world.spec.is_protected:
         return AccessResult(due_ms=tuple(due_ms))
@@ -133,7 +130,9 @@ async def reconcile_access(
         world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old, issuer_problems=issuer_problems
     )
     cluster_issuer = scope.context.cluster_issuer.url
-    names_cluster = issuer_of(world).startswith("https://kubernetes.default") and cluster_issuer != issuer_of(world)
+    names_cluster = any(
+        url.startswith("https://kubernetes.default") and url != cluster_issuer for url in world.spec.gateway.issuer_urls
+    )
     if applied.reason == reasons.ISSUER_UNAVAILABLE and cluster_issuer and names_cluster:
         applied = dataclasses.replace(applied, message=f"{applied.message}. This cluster's issuer is {cluster_issuer}")
     status = access_status(world.spec, plan)
@@ -239,26 +238,34 @@ class _AccessWriter:
         generated = {name: data_of(secret) for name, secret in _generated_secrets(self._applier).items()}
         ticket_key = access.read_ticket_key(self._world.name, self._applier.owned("Secret"))
         previous = self._inputs.previous.players if self._inputs.previous else None
+        entries = access.read_ticket_entries(self._world.name, self._applier.owned("Secret"))
+        now_ms = self._context.now_ms()
         inputs = dataclasses.replace(
             self._inputs,
             generated=generated,
             unwritable=self._unwritable,
+            revocations=update_revocations(entries.get(RECORD_ENTRY, b""), self._inputs.previous, now_ms=now_ms),
+            open_requests=tuple(read_requests(entries)),
             ticket_key=ticket_key.public_key if ticket_key else "",
-            issuer_keys=self._context.cluster_issuer.key_set_of(issuer_of(self._world), previous),
+            key_sets={
+                url: self._context.cluster_issuer.key_set_of(url, previous)
+                for url in self._world.spec.gateway.issuer_urls
+            },
         )
-        return plan_access(inputs, now_ms=self._context.now_ms(), random_bytes=secrets.token_bytes)
+        return plan_access(inputs, now_ms=now_ms, random_bytes=secrets.token_bytes)
 
-    async def write(self) -> AccessPlan:
+    async def write(self, statuses: Iterable[NodeStatus] = ()) -> AccessPlan:
         """Write the token Secrets and then the policy, and return the plan of that policy.
 
         A token whose Secret cannot be written is planned again without the change, so that the other edits apply.
         """
-        if issuer_of(self._world):
+        if self._world.spec.gateway.issuer_urls:
             await self._context.cluster_issuer.refresh(self._context.kube, now_ms=self._context.now_ms())
         try:
             await self._update_ticket_key()
+            await self._store_revocations(statuses)
         except KubernetesError as error:
-            # The plan reports a missing key, and the other edits must still apply.
+            # The plan reports a missing key or an open request, and the other edits must still apply.
             log.warning("failed to update Secret %s: %s", ticket_secret_name(self._world.name), error)
         plan = self.plan()
         while failures := await self._write_tokens(plan):
@@ -291,6 +298,25 @@ class _AccessWriter:
             await self._applier.ensure(desired)
         elif await self._context.kube.get("Secret", self._world.metadata.namespace, name) is None:
             await self._applier.create(desired)
+
+    async def _store_revocations(self, statuses: Iterable[NodeStatus]) -> None:
+        """Record the requests and the new bans. One write also removes the requests, so none runs twice."""
+        live = _access_secrets(self._applier).get(ticket_secret_name(self._world.name))
+        if live is None:
+            return
+        stored = data_of(live).get(RECORD_ENTRY, b"")
+        requests = {entry: agent_ids for entry, agent_ids in read_requests(data_of(live)).items() if agent_ids}
+        record = update_revocations(
+            stored,
+            self._inputs.previous,
+            agent_ids=[agent_id for agent_ids in requests.values() for agent_id in agent_ids],
+            statuses=statuses,
+            now_ms=self._context.now_ms(),
+        )
+        if record != NO_REVOCATIONS and record.encode() != stored:
+            version = {"resourceVersion": live["metadata"]["resourceVersion"]}
+            data = {**dict.fromkeys(requests), RECORD_ENTRY: objects.to_base64(record.encode())}
+            await self._applier.patch(live, {"metadata": version, "data": data})
 
     async def _ensure(self, desired: Object) -> None:
         name = name_of(desired)

@@ -203,7 +203,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             status.revoked,
             status.active_key_id,
             status.available_key_ids,
-            (status.access_revision, status.issuer_problem),
+            (status.access_revision, status.issuer_problem, status.unrecorded_bans),
             status.voting,
             status.writer,
             status.writer_term,

@@ -23,6 +23,7 @@ from agentworld_client.status import (
     ReplayState,
     SinkState,
     StorageSummary,
+    UnrecordedBan,
     storage_of,
 )
 from agentworld_core.consensus.status import ProgressVerdict
@@ -116,6 +117,7 @@ DOCUMENT: dict[str, Any] = {
     ],
     "access_revision": "9251d7a054647ea4",
     "issuer_problem": "pending",
+    "unrecorded_bans": [{"ban_id": "0a", "agent_ids": ["eve"]}],
     "alerts": {
         "accepted": 9,
         "delivered": 4,
@@ -215,6 +217,7 @@ STATUS = NodeStatus(
     ),
     access_revision="9251d7a054647ea4",
     issuer_problem="pending",
+    unrecorded_bans=(UnrecordedBan(ban_id="0a", agent_ids=("eve",)),),
     alerts=AlertsState(
         accepted=9,
         delivered=4,

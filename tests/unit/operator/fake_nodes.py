@@ -15,7 +15,15 @@ from typing import Any
 
 from agentworld_client.credentials import Credentials
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.status import AlertsState, Epoch, EvidenceSummary, Head, NodeStatus, Reconciliation
+from agentworld_client.status import (
+    AlertsState,
+    Epoch,
+    EvidenceSummary,
+    Head,
+    NodeStatus,
+    Reconciliation,
+    UnrecordedBan,
+)
 from agentworld_core.access import ACCESS_FILE, AccessPolicy
 from agentworld_core.alerts.commands import AlertsCommand, check_command
 from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, next_run_ms
@@ -149,6 +157,7 @@ class FakeNodes:
         self.proofs: list[Equivocation] = []
         self.progress: dict[str, ProgressVerdict] = {}
         self.comparisons: dict[str, Reconciliation] = {}
+        self.bans: tuple[UnrecordedBan, ...] = ()
         self.alerts: dict[str, AlertsState] = {}
         self.commands: list[AlertsCommand] = []
         self.clock_ahead_ms = 0
@@ -222,6 +231,7 @@ class FakeNodes:
             progress=self.progress.get(node.node_id, IDLE),
             reconciliation=self.comparisons.get(node.node_id, Reconciliation()),
             alerts=self.alerts.get(node.node_id, AlertsState()),
+            unrecorded_bans=self.bans,
             access_revision=node.access.revision if node.access else "",
         )
         document: dict[str, Any] = json.loads(status_json(node_status))

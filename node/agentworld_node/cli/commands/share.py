@@ -11,10 +11,11 @@ import typer
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.local.sharing import AT_VARIABLE, share_with_players, share_world
+from agentworld_node.cli.local.sharing import AT_VARIABLE, revoke_tokens, share_with_players, share_world
 from agentworld_node.cli.local_worlds import only_running_world_dir, world_dir_by_name
 from agentworld_node.cli.options import Data
-from agentworld_node.cli.tickets import Players, parse_players
+from agentworld_node.cli.revoking import Revoke, parse_revoked, revocation_answer
+from agentworld_node.cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import ShareRequest
@@ -33,6 +34,8 @@ async def share(
     ] = None,
     data: Data = None,
     players: Players = None,
+    expires: Expires = None,
+    revoke: Revoke = None,
     at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT_HELP)] = "",
     public: Annotated[
         str, typer.Option("--public", metavar="URL", help="Public URL of your TLS-terminating reverse proxy.")
@@ -49,21 +52,25 @@ async def share(
     rules show to their own agent. Requests without a link are rejected. Sharing ends when the world stops, and the
     links stay the same when you share it again.
 
-    With --player, each link has a ticket, which is valid for one agent and for 30 days. Earlier tickets stay valid.
+    With --player, each link has a ticket, which is valid for one agent. Earlier tickets stay valid until they expire
+    or you revoke them.
 
     Examples:
         agentworld share
         agentworld share --player ada,bob
+        agentworld share --revoke ada --player ada
         agentworld share --renew
         agentworld share --off
     """
     agent_ids = parse_players(players) if players else []
-    if agent_ids and (off or certificate):
-        raise InvalidField("cannot be combined with --off or --certificate", field="--player")
+    revoked_ids, lifetime_ms = parse_revoked(revoke), parse_lifetime(expires, agent_ids)
+    option, named = ("--player", agent_ids) if agent_ids else ("--revoke", revoked_ids)
+    if named and (off or certificate):
+        raise InvalidField("cannot be combined with --off or --certificate", field=option)
     if world:
         world_dir = world_dir_by_name(world, data, prefer_running=True)
-        if agent_ids and not world_dir.exists():
-            remedy = f"if it is a player, use commas: --player {','.join([*agent_ids, world])}"
+        if named and not world_dir.exists():
+            remedy = f"if it is a player, use commas: {option} {','.join([*named, world])}"
             raise NotFound("there is no such local world", field="WORLD", value=world, remedy=remedy)
     else:
         world_dir = data or only_running_world_dir(command="share")
@@ -72,9 +79,14 @@ async def share(
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
         return await _certificate_answer(world_dir)
     request = ShareRequest(at=at, public=public, renew=renew, off=off)
+    revoked = await revoke_tokens(world_dir, revoked_ids) if revoked_ids else []
     if agent_ids:
-        return await share_with_players(world_dir, request, agent_ids)
-    return await share_world(world_dir, request)
+        shared = await share_with_players(world_dir, request, agent_ids, lifetime_ms=lifetime_ms)
+    elif revoked and not (renew or public):
+        return revocation_answer(revoked, None)  # a revocation alone must not open the world to guests
+    else:
+        shared = await share_world(world_dir, request)
+    return revocation_answer(revoked, shared) if revoked else shared
 
 
 async def _certificate_answer(world_dir: Path) -> Answer:

@@ -8,13 +8,14 @@ import json
 import os
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote
 
 import typer
 
+from agentworld_client.credentials import Endpoint
 from agentworld_client.errors import GatewayUnreachable, is_tls_failure
 from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_client.util.input_files import read_file
@@ -52,8 +53,9 @@ from agentworld_node.cli.options import (
     RestoreHeight,
 )
 from agentworld_node.cli.output import errors
+from agentworld_node.cli.revoking import Revoke, parse_revoked
 from agentworld_node.cli.stored_help import CONTEXT_SETTINGS
-from agentworld_node.cli.tickets import Players, parse_players
+from agentworld_node.cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_node.cli.world_view import print_world
 
 TRANSFER_TIMEOUT_SECONDS = 60.0
@@ -201,6 +203,8 @@ def ui(
 def share(
     world: Name = None,
     players: Players = None,
+    expires: Expires = None,
+    revoke: Revoke = None,
     public: Annotated[
         str,
         typer.Option(
@@ -214,15 +218,31 @@ def share(
 ) -> Answer:
     """Print a link and a QR code for each player of a World.
 
-    Each link has a ticket, which is valid for one agent and for 30 days. You need read access to the Secret
-    WORLD-tickets. Deleting that Secret revokes all tickets.
+    Each link has a ticket, which is valid for one agent. You need read access to the Secret WORLD-tickets, and for
+    --revoke also the right to patch it. Deleting that Secret revokes all tickets.
 
     Examples:
         kubectl agentworld share aurora --player ada,bob
+        kubectl agentworld share aurora --revoke ada --player ada
     """
-    agent_ids = parse_players(players or ())
+    revoked_ids = parse_revoked(revoke)
+    agent_ids = parse_players(players or ()) if players or not revoked_ids else []
+    lifetime_ms = parse_lifetime(expires, agent_ids)
     kubectl = Kubectl(namespace=namespace, context=context)
-    return share_world(kubectl, kubectl.world(world), agent_ids, public=public)
+    resource = kubectl.world(world)
+    node = _reach_node(kubectl, resource)
+    return share_world(
+        kubectl, resource, agent_ids, public=public, lifetime_ms=lifetime_ms, revoke=revoked_ids, node=node
+    )
+
+
+@contextlib.contextmanager
+def _reach_node(kubectl: Kubectl, world: dict[str, Any]) -> Iterator[Endpoint]:
+    name = world["metadata"]["name"]
+    pod = _require_pod(kubectl, name, kubectl.read("pods", _node_selector(name))["items"])
+    access = find_access(kubectl, world, pod)
+    with connect_to_pod(kubectl, access) as url:
+        yield Endpoint(url, access.credentials)
 
 
 @command(plugin)

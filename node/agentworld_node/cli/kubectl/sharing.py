@@ -2,28 +2,72 @@
 
 from __future__ import annotations
 
+import asyncio
+import base64
+import json
 import re
+import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Any
 
+from agentworld_client.credentials import Endpoint
 from agentworld_control import conditions as reasons
 from agentworld_control.tickets import TICKET_KEY_ENTRY, TicketKey, ticket_secret_name
-from agentworld_core.errors import InvalidField, NotAvailable, Unauthorized
+from agentworld_control.token_revocations import RECORD_ENTRY, REQUEST_ENTRY, read_requests
+from agentworld_core.errors import InvalidField, NotAvailable, NotFound, Unauthorized
+from agentworld_core.token_revocations import TokenRevocations
 from agentworld_node.cli.app import Answer
 from agentworld_node.cli.kubectl.access import SecretReader
 from agentworld_node.cli.kubectl.runner import Kubectl
 from agentworld_node.cli.kubectl.status import conditions_of
 from agentworld_node.cli.output import errors
+from agentworld_node.cli.revoking import describe_delay, describe_revoked, revocation_answer, wait_until_enforced
 from agentworld_node.cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
 
 
-def share_world(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: Sequence[str], *, public: str) -> Answer:
-    """Return a link with a ticket for each agent as a command result."""
+def share_world(
+    kubectl: Kubectl,
+    world: Mapping[str, Any],
+    agent_ids: Sequence[str],
+    *,
+    public: str,
+    lifetime_ms: int,
+    revoke: Sequence[str],
+    node: AbstractContextManager[Endpoint],
+) -> Answer:
+    """Revoke the tokens of the agents in ``revoke``, and then return a link with a ticket for each of ``agent_ids``.
+
+    ``node`` is entered only to look up the revoked agents.
+    """
     name, gateway = world["metadata"]["name"], world["spec"].get("gateway") or {}
     if (gateway.get("access") or {}).get("players") is None:
-        raise tickets_disabled_error(name, "kubectl apply -f FILE")
-    url = _check_public_url(public) if public else _find_public_url(gateway)
-    tickets = issue_tickets(_read_ticket_key(kubectl, name), name, agent_ids, base_link=f"{url}/")
+        raise tickets_disabled_error(name, "kubectl apply -f FILE", field="--player" if agent_ids else "--revoke")
+    url, revoked = "", []
+    if agent_ids:
+        url = _check_public_url(public) if public else _find_public_url(gateway)
+    if revoke:
+        asyncio.run(_revoke_tokens(kubectl, world, revoke))
+        revoked = asyncio.run(describe_revoked(revoke, node))
+    if not agent_ids:
+        return revocation_answer(revoked, None)
+    shared = _issue_links(kubectl, world, agent_ids, url=url, lifetime_ms=lifetime_ms)
+    return revocation_answer(revoked, shared) if revoked else shared
+
+
+def _issue_links(
+    kubectl: Kubectl, world: Mapping[str, Any], agent_ids: Sequence[str], *, url: str, lifetime_ms: int
+) -> Answer:
+    name = world["metadata"]["name"]
+    key, entries = _read_ticket_secret(kubectl, name)
+    tickets = issue_tickets(
+        key, name, agent_ids, base_link=f"{url}/", lifetime_ms=lifetime_ms, revocations=entries.get(RECORD_ENTRY, b"")
+    )
+    if doomed := [
+        agent_id for request in read_requests(entries).values() for agent_id in request if agent_id in agent_ids
+    ]:
+        message = f"a revocation of {doomed[0]} is waiting for the operator, and would also revoke a new ticket"
+        raise NotAvailable(message, remedy="try again in a few seconds")
     if url.startswith("http:") and not re.match(r"http://(127\.0\.0\.1|localhost)(:|/|$)", url):
         errors.print("warning: without HTTPS, tickets can be read on the network, and browsers cannot sign actions")
     applied = next((row for row in conditions_of(world) if row["type"] == reasons.ACCESS_APPLIED), {})
@@ -55,13 +99,51 @@ def _find_public_url(gateway: Mapping[str, Any]) -> str:
     )
 
 
-def _read_ticket_key(kubectl: Kubectl, world_name: str) -> TicketKey:
-    name, secrets = ticket_secret_name(world_name), SecretReader(kubectl)
-    if key := TicketKey.parse(secrets.read(name, TICKET_KEY_ENTRY).encode()):
-        return key
-    problem = secrets.problems.get(name, "is damaged")
-    if problem == SecretReader.FORBIDDEN:
-        rule = f'{{apiGroups: [""], resources: [secrets], resourceNames: [{name}], verbs: [get]}}'
-        raise Unauthorized(f"Secret {name} {problem}", remedy=f"ask for a Role with the rule {rule}")
-    describe = kubectl.format_command(f"describe aw {world_name}")
-    raise NotAvailable(f"Secret {name} {problem}", remedy=f"wait for the operator, or run `{describe}` to see why")
+async def _revoke_tokens(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: Sequence[str]) -> None:
+    """Ask the operator to revoke the earlier tokens of these agents, and wait until all nodes enforce that."""
+    name = world["metadata"]["name"]
+    if world["spec"].get("paused"):
+        raise NotAvailable(f"{name} is paused, so the operator revokes nothing", remedy="set spec.paused to false")
+    key, _ = _read_ticket_secret(kubectl, name)
+    # Each request has its own entry, so that two commands at the same time do not overwrite each other.
+    entry, secret_name = f"{REQUEST_ENTRY}-{secrets.token_hex(4)}", ticket_secret_name(name)
+    patch = json.dumps({"data": {entry: base64.b64encode(",".join(agent_ids).encode()).decode()}})
+    try:
+        kubectl.run("patch", "secret", secret_name, "--type=merge", "--patch-file=/dev/stdin", input_text=patch)
+    except Unauthorized as error:
+        raise Unauthorized(error.message, remedy=_ask_for_role(secret_name, "get, patch")) from None
+
+    async def find_delay() -> str:
+        current_key, entries = _read_ticket_secret(kubectl, name)
+        if current_key != key:
+            raise NotAvailable(f"Secret {secret_name} was replaced during the revocation", remedy="repeat the command")
+        record = TokenRevocations.parse(entries.get(RECORD_ENTRY, b""))
+        if entry in entries or record is None:
+            return "the operator has not processed it. It must be running, and of release 0.4.0 or later"
+        current = kubectl.world(name)
+        access = (current.get("status") or {}).get("access") or {}
+        return describe_delay(record.serial, access, conditions_of(current))
+
+    await wait_until_enforced(find_delay)
+
+
+def _read_ticket_secret(kubectl: Kubectl, world_name: str) -> tuple[TicketKey, dict[str, bytes]]:
+    """Return the ticket key, and all entries of its Secret."""
+    name = ticket_secret_name(world_name)
+    remedy = f"wait for the operator, or run `{kubectl.format_command(f'describe aw {world_name}')}` to see why"
+    try:
+        data = kubectl.read("secret", name).get("data") or {}
+    except Unauthorized:
+        raise Unauthorized(f"Secret {name} {SecretReader.FORBIDDEN}", remedy=_ask_for_role(name, "get")) from None
+    except NotFound:
+        raise NotAvailable(f"Secret {name} does not exist", remedy=remedy) from None
+    entries = {entry: base64.b64decode(value) for entry, value in data.items()}
+    key = TicketKey.parse(entries.get(TICKET_KEY_ENTRY, b""))
+    if key is None:
+        raise NotAvailable(f"Secret {name} is damaged", remedy=remedy)
+    return key, entries
+
+
+def _ask_for_role(secret_name: str, verbs: str) -> str:
+    rule = f'{{apiGroups: [""], resources: [secrets], resourceNames: [{secret_name}], verbs: [{verbs}]}}'
+    return f"ask for a Role with the rule {rule}"

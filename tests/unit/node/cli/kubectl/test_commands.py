@@ -12,6 +12,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
+import jwt
 import pytest
 from click.testing import Result
 from syrupy.assertion import SnapshotAssertion
@@ -27,6 +28,8 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes
 from agentworld_core.planning.topology import TRANSFER_TO
+from agentworld_core.token_revocations import NO_REVOCATIONS
+from agentworld_node.cli import revoking
 from agentworld_node.cli.app import FAILED, NO_ANSWER
 from agentworld_node.cli.kubectl import commands as kubectl_commands
 from agentworld_node.cli.kubectl import operator_liveness
@@ -493,3 +496,35 @@ def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> 
     tokens = [ticket["link"].removeprefix("https://world.example.com/#token=") for ticket in tickets]
     assert [verifier.identify(rules, token, now_ms=unix_ms()) for token in tokens] == ["ada", "bob", "cy"]
     assert result.stderr == ""
+
+
+def test_share_revokes_and_prints_a_ticket_only_after_the_nodes_confirm(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(revoking, "TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(revoking, "DISCONNECT_SECONDS", 0)
+    resource = world(conditions=[{"type": "AccessApplied", "status": "False", "message": "aurora-0 is behind"}])
+    resource["spec"]["gateway"] = {"access": {"players": {}}, "ingress": {"host": "world.example.com"}}
+    secret = {"key": base64.b64encode(TicketKey.generate().secret.encode()).decode()}
+    cluster.says |= {"objects": {"worlds.agentworld.dev": [resource]}, "secrets": {"aurora-tickets": secret}}
+    for options, problem in (
+        ("--revoke=Ada", "use ada"),
+        ("--revoke=ada@example.com", "takes agent IDs"),
+        ("--revoke=ada --expires=1h", "only to new tickets"),
+        ("--player=ada --expires=7", "is not a duration"),
+        ("--revoke=ada", "the operator has not processed it"),
+    ):
+        assert problem in cluster.invoke("share", *options.split()).stderr
+    assert [*map(base64.b64decode, json.loads((tmp_path / "patched.json").read_text())["data"].values())] == [b"ada"]
+    secret["revocations"] = base64.b64encode(NO_REVOCATIONS.revoke(["ada"], now_ms=77).encode()).decode()
+    resource["status"]["access"] = {"players": {"revocationSerial": 76}}
+    assert "aurora-0 is behind" in cluster.invoke("share", "--revoke=ada").stderr
+
+    resource["status"]["access"]["players"]["revocationSerial"] = 77
+    start = unix_ms() // 1000
+    result = cluster.invoke("share", "--revoke=ada", "--player=ada", "--expires=2 days", "-ojson")
+    claims = jwt.decode(json.loads(result.stdout)["tickets"][0]["token"], options={"verify_signature": False})
+    assert (claims["rev"], start <= claims["exp"] - 2 * 86_400 <= unix_ms() // 1000) == (77, True)
+    assert "could not be looked up" in result.stderr
+    secret["revoke"] = base64.b64encode(b"ada").decode()
+    assert "would also revoke a new ticket" in cluster.invoke("share", "--player=ada").stderr
