@@ -24,7 +24,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import consensus, failover, fleet, joining, mesa_peer, release, tls, town, wan
+from tests.bench import consensus, failover, fleet, greedy, joining, mesa_peer, release, tls, town, wan
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
@@ -36,6 +36,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "wan": wan.measure_wan,
     "release": release.compare_with_release,
     "latency": consensus.measure_latency,
+    "greedy": greedy.measure_greedy,
     "tls": tls.compare_with_plain_http,
     "beats": consensus.measure_beats,
     "failover": failover.measure_failover,

@@ -33,13 +33,18 @@ sys.stdout.buffer.write(encode(read_module(pathlib.Path(sys.argv[1]))))
 """
 
 
+def build_module(source: Path, *, code: Sequence[Path] = ()) -> GenesisModule:
+    """Build rules with this checkout, or with the release in the directories ``code``."""
+    command = [sys.executable, "-c", BUILD_PROGRAM, source]
+    return decode(GenesisModule, subprocess.check_output(command, env=build_environment(code), timeout=300))
+
+
 @contextmanager
 def running_town(
     folder: Path, *, validators: int, population: int, code: Sequence[Path] = (), parameters: Parameters = NEW_WORLD
 ) -> Iterator[Validators]:
     """Run the town with this checkout, or with the release in the directories ``code``."""
-    command = [sys.executable, "-c", BUILD_PROGRAM, ROOT / "examples/town/town.py"]
-    modules = [decode(GenesisModule, subprocess.check_output(command, env=build_environment(code), timeout=300))]
+    modules = [build_module(ROOT / "examples/town/town.py", code=code)]
     actions = town_actions(population)
     with Validators(
         folder, count=validators, actions=actions, modules=modules, code=code, parameters=parameters

@@ -1,4 +1,4 @@
-"""A proposer's measurements across blocks: how many actions to try next, and whether it is too slow to lead."""
+"""A proposer's measurements across blocks: the work of actions, how many to try next, and whether it is too slow."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from collections import deque
 from collections.abc import Sequence
 
 from agentworld_core.ledger.assembly import Assembly, Failure
-from agentworld_core.ledger.deadline import TARGET_MS
+from agentworld_core.ledger.block import Execution
+from agentworld_core.ledger.deadline import TARGET_MS, TIMEOUT_MS
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.ordering.work_shares import WORK_PER_MS
 from agentworld_core.world.modules.sandbox import SandboxFault
 
 FUEL_PERCENT = 95
@@ -16,6 +19,20 @@ The rest absorbs differences between actions.
 """
 MIN_FUEL_SAMPLE = 16
 """Without a backlog, the fuel of a block with fewer actions is ignored, because they may not be typical."""
+EVENT_WORK = 10_000
+"""The work of encoding, hashing and storing an event, in fuel. The kernel charges none for it."""
+
+
+def measure_work(execution: Execution) -> list[int]:
+    """Return the work in fuel of each action of a block. The list is empty in a world without modules."""
+    executed = zip(execution.action_fuel, execution.receipts, strict=False)
+    return [fuel + EVENT_WORK * receipt.event_count for fuel, receipt in executed]
+
+
+def measure_lost_work(assembly: Assembly) -> list[tuple[ActionEnvelope, int]]:
+    """Return the actions that the proposer has left out of a block after a timeout, each with its work in fuel."""
+    timed_out = [failure.action for failure in assembly.failures if failure.timed_out]
+    return [(action, TIMEOUT_MS * WORK_PER_MS) for action in timed_out if action is not None]
 
 
 class BlockSizer:

@@ -10,6 +10,7 @@ backlog. Then sources, their clients and their senders are served round-robin (s
 or peer from which an action arrived. A *client* is one of the addresses behind a peer (see ``origins``). A *sender* is
 a signing key, together with the keys that arrived in the same request. A key stays with one sender while it has pending
 actions, regardless of their source. An agent with a player token is a source of its own (see ``agent_source``).
+Agents that cause much work are *throttled* while others are active: they share short turns (see ``work_shares``).
 
 **Limits.** A full mempool refuses new actions instead of evicting old ones, so a sender cannot displace earlier actions
 by sending more. The last part of each limit is reserved for senders that have few pending actions.
@@ -24,7 +25,7 @@ Actions are free, so there is no fee to order them by. Do not prioritize them by
 from __future__ import annotations
 
 import bisect
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import field
 from itertools import chain
 
@@ -34,8 +35,9 @@ from agentworld_core.errors import ActorLimit, Busy, NonceUsed, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
 from agentworld_core.ordering.gap_clock import GapClock, Transit
-from agentworld_core.ordering.turns import Queue
-from agentworld_core.world.actions import envelope_id
+from agentworld_core.ordering.turns import Queue, round_robin
+from agentworld_core.ordering.work_shares import MIN_BLOCK_REST_MS, TURN_WORK, WorkShares
+from agentworld_core.world.actions import AGENT_REGISTER, envelope_id
 
 SMALL_GAP_WAIT_MS = 500
 """How long an action waits for its agent's missing lower nonces, if few enough are missing to be in transit.
@@ -191,6 +193,8 @@ class Mempool:
         """The actions that the validators disagree about. No batch takes them, or later actions of their actors."""
         self.gap_clock = GapClock()
         self.transit = Transit()
+        self.shares = WorkShares(min_rest_ms=MIN_BLOCK_REST_MS)
+        self.block_interval_ms = 0
         self._arrivals: dict[str, PendingAction] = {}
         # Indexed by actor id, then by public key. Any key may sign for an actor id that is not registered yet, and must
         # not be able to use up the nonces, the limit or the turns of another key.
@@ -271,23 +275,9 @@ class Mempool:
         if existing is not None:
             return existing
         size = len(encode(action))
-        if size > self.batch_limits.max_bytes:
-            detail = f"{size} bytes exceed the batch size limit of {self.batch_limits.max_bytes} bytes"
-            raise TooLarge(detail, field="payload_cbor")
-        actors = self._actors.get(action.actor_id) or {}
-        actor = actors.get(action.public_key) or _Actor()
-        if action.nonce in actor.actions:
-            raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
+        actor = self._actors.get(action.actor_id, {}).get(action.public_key) or _Actor()
         limit_factor = FORWARDED_LIMIT_FACTOR if forwarded else 1
-        if len(actor.nonces) >= self.limits.max_per_actor * limit_factor:
-            detail = f"the actor has reached its limit of {len(actor.nonces)} pending actions"
-            raise ActorLimit(
-                detail,
-                field="actor_id",
-                value=action.actor_id,
-                remedy="wait until some of them are committed",
-                retry_after_ms=RETRY_AFTER_MS,
-            )
+        self._check_action(action, actor, size=size, limit_factor=limit_factor)
         if is_agent_source(source):
             self._check_agent_share(action, self._find_client(source, client), size, limit_factor=limit_factor)
         key = self._keys.get(action.public_key)
@@ -297,23 +287,44 @@ class Mempool:
             sender = self._new_sender(action.public_key, source=source, client=client)
         gap_ms = self.gap_clock.read(now_ms)
         entry = PendingAction(action, source, now_ms, accepted_at_ms, client, sender, self._block_count, gap_ms)
-        source_count = self._sources.get(source, 0)
-        if self._is_near_limit(source_count, size, key):
+        if self._is_near_limit(self._sources.get(source, 0), size, key):
             self._check_room(entry, size, forwarded=forwarded)
-        key = key or self._open_key(entry)
-        if not actor.nonces:
-            self._actors[action.actor_id] = actors
-            actors[action.public_key] = actor
-            key.actors += 1
         actor.next_nonce = max(actor.next_nonce, next_nonce)
+        self._add_to_indexes(entry, actor, key=key or self._open_key(entry), size=size)
+        return entry
+
+    def _add_to_indexes(self, entry: PendingAction, actor: _Actor, *, key: _Key, size: int) -> None:
+        action = entry.action
+        if action.actor_id not in self._actors:
+            self._actors[action.actor_id] = {}
+            self.shares.note_waiting(action.actor_id, entry.since_ms)
+        if not actor.nonces:
+            self._actors[action.actor_id][action.public_key] = actor
+            key.actors += 1
         bisect.insort(actor.nonces, action.nonce)
         actor.actions[action.nonce] = (action, size)
         self._arrivals[action.action_id] = entry
         key.client.add(key.queue, action.action_id, size)
-        if source:
-            self._sources[source] = source_count + 1
+        if entry.source:
+            self._sources[entry.source] = self._sources.get(entry.source, 0) + 1
         self.bytes += size
-        return entry
+
+    def _check_action(self, action: ActionEnvelope, actor: _Actor, *, size: int, limit_factor: int) -> None:
+        """Raise TooLarge, NonceContested or ActorLimit if the action cannot join the pending actions of its actor."""
+        if size > self.batch_limits.max_bytes:
+            detail = f"{size} bytes exceed the batch size limit of {self.batch_limits.max_bytes} bytes"
+            raise TooLarge(detail, field="payload_cbor")
+        if action.nonce in actor.actions:
+            raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
+        if len(actor.nonces) >= self.limits.max_per_actor * limit_factor:
+            detail = f"the actor has reached its limit of {len(actor.nonces)} pending actions"
+            raise ActorLimit(
+                detail,
+                field="actor_id",
+                value=action.actor_id,
+                remedy="wait until some of them are committed",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
 
     def _check_agent_share(self, action: ActionEnvelope, pending: Queue, size: int, *, limit_factor: int) -> None:
         """Raise ActorLimit if an agent with a player token has used up its share. Its first action always fits."""
@@ -439,6 +450,22 @@ class Mempool:
         self.remove(action_ids)
         self._block_count += 1
 
+    def charge_block(
+        self,
+        actions: Sequence[ActionEnvelope],
+        now_ms: int,
+        *,
+        work: Sequence[tuple[ActionEnvelope, int]],
+        took_ms: int,
+    ) -> None:
+        """Charge the agents of a block for their ``work``, as far as it is known. Call this after ``remove_block``."""
+        exempt = self.governance_keys
+        # An agent that has only registered is not playing yet, and must not cost a busy agent its throughput.
+        playing = (action for action in actions if action.action_kind != AGENT_REGISTER)
+        self.shares.note_active([action.actor_id for action in playing if action.public_key not in exempt], now_ms)
+        calls = [(action.actor_id, amount) for action, amount in work if action.public_key not in exempt]
+        self.shares.charge(calls, now_ms, took_ms=took_ms, waiting=self._actors)
+
     def expire(self, now_ms: int) -> list[ActionEnvelope]:
         """Remove the actions that have been pending for longer than ``expiry_ms``, and return them in arrival order."""
         if not self.limits.expiry_ms:
@@ -450,8 +477,58 @@ class Mempool:
         return expired
 
     def is_ready(self, now_ms: int) -> bool:
-        """Return whether any pending action can go into a batch now, without waiting for a missing lower nonce."""
-        return next(self._ready(self._arrivals, now_ms), None) is not None
+        """Return whether any pending action can go into a batch now, without waiting for a lower nonce or a turn."""
+        throttled = self._throttled(now_ms)
+        if throttled and next(self._heavy_turn(throttled, now_ms), None) is not None:
+            return True
+        return next(self._ready(self._without(throttled, self._arrivals), now_ms), None) is not None
+
+    def rest_ms(self, now_ms: int) -> int:
+        """Return the time until the next turn if all pending actions are throttled, and otherwise 0."""
+        if len(self._throttled(now_ms)) < len(self._actors):
+            return 0
+        return max(0, self.shares.rest_until_ms - now_ms)
+
+    def oldest(self, now_ms: int) -> PendingAction | None:
+        """Return the action that arrived first, apart from throttled ones, whose wait indicates no problem."""
+        return self._arrivals.get(next(iter(self._without(self._throttled(now_ms), self._arrivals)), ""))
+
+    def _throttled(self, now_ms: int) -> Collection[str]:
+        """Return the agents whose pending actions must wait for a turn, in the order in which they are served."""
+        shares = self.shares
+        if not shares.queue or not any(map(shares.is_light, shares.active_agents(now_ms))):
+            return ()
+        return dict.fromkeys(actor_id for actor_id in shares.queue if self._may_throttle(actor_id, now_ms))
+
+    def _may_throttle(self, actor_id: str, now_ms: int) -> bool:
+        """Return whether an agent has pending actions, and none is for governance or in danger of expiring."""
+        actors = self._actors.get(actor_id)
+        if actors is None or not self.governance_keys.isdisjoint(actors):
+            return False
+        first_ids = (actor.actions[actor.nonces[0]][0].action_id for actor in actors.values())
+        waited_ms = now_ms - min(self._arrivals[action_id].since_ms for action_id in first_ids)
+        return not self.limits.expiry_ms or waited_ms < self.limits.expiry_ms // 2
+
+    def _without(self, throttled: Collection[str], action_ids: Iterable[str]) -> Iterable[str]:
+        """Return the ids of the actions whose agents are not throttled."""
+        if not throttled:
+            return action_ids
+        if len(throttled) == len(self._actors):
+            return ()
+        return (action_id for action_id in action_ids if self._arrivals[action_id].action.actor_id not in throttled)
+
+    def _heavy_turn(self, throttled: Collection[str], now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
+        """Yield the actions of the throttled agents for one turn with their sizes, or none during a rest."""
+        if now_ms < self.shares.rest_until_ms:
+            return
+        # A block has at most one turn, so a world with few blocks needs longer turns.
+        work_left = TURN_WORK * max(1, self.block_interval_ms // MIN_BLOCK_REST_MS)
+        queues = ([action.action_id for action in self.of_actor(actor_id)] for actor_id in throttled)
+        for action, size in round_robin(self._ready(action_ids, now_ms) for action_ids in queues):
+            yield action, size
+            work_left -= self.shares.expected_work(action.actor_id)
+            if work_left <= 0:
+                return
 
     def take_batch(self, now_ms: int) -> tuple[ActionEnvelope, ...]:
         """Return the next actions in scheduling order, as many as fit in a block. They remain in the mempool.
@@ -477,19 +554,21 @@ class Mempool:
 
     def _scheduled(self, now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
         """Yield each action that may be executed now with its encoded size, starting with governance actions."""
+        throttled = self._throttled(now_ms)
 
         def read(queue: Queue) -> Iterator[tuple[ActionEnvelope, int]]:
-            return self._ready(queue.action_ids, now_ms)
+            return self._ready(self._without(throttled, queue.action_ids), now_ms)
 
         if self._has_backlog(now_ms):
             ordinary = self._ordinary.interleave(read)
         else:
             # The next block is expected to hold every action. Round-robin would gain nothing, and would reorder the
             # actions of agents that depend on each other.
-            ordinary = self._ready(self._arrivals, now_ms)
+            ordinary = self._ready(self._without(throttled, self._arrivals), now_ms)
             if any(public_key in self._keys for public_key in sorted(self.governance_keys)):
                 ordinary = (item for item in ordinary if item[0].public_key not in self.governance_keys)
-        return chain(self._governance.interleave(read), ordinary)
+        # The turn precedes the other actions, because a flood of those would keep it out of every block.
+        return chain(self._governance.interleave(read), self._heavy_turn(throttled, now_ms), ordinary)
 
     def _has_backlog(self, now_ms: int) -> bool:
         """Return whether the next block will probably be too small for all pending actions."""
@@ -505,7 +584,7 @@ class Mempool:
         if len(self) > self.batch_limits.max_actions or self.bytes > self.batch_limits.max_bytes:
             return True
         # A new sequencer has no batch of its own to judge by, so it looks at the age of the oldest action.
-        oldest = next(iter(self._arrivals.values()), None)
+        oldest = self.oldest(now_ms)
         if oldest is None:
             return False
         return self._block_count - oldest.since_block >= BACKLOG_BLOCKS and now_ms - oldest.since_ms >= BACKLOG_MS

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -26,9 +27,11 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.messages import ActionEnvelope, Receipt, split_modules
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
+from agentworld_core.ordering.work_shares import MAX_AGENTS
 from agentworld_node.api.connections import Turns, connection_of
 from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.limits import ApiLimits, ConcurrencyLimit, in_decoder_thread
+from agentworld_node.api.read_shares import ReadShares
 from agentworld_node.api.requests import compressed_json_response
 from agentworld_node.ledger.failing_rules import parse_view_failure
 from agentworld_node.node import Node
@@ -77,6 +80,8 @@ class PlayerReads:
     def __init__(self, node: Node, limits: ApiLimits, descriptions: Descriptions):
         self.node, self.limits = node, limits
         self.is_fork = bool(split_modules(node.ledger.genesis.modules)[1])
+        self.shares = ReadShares(node.mempool.shares)
+        self._next_heights: BoundedDict[str, int] = BoundedDict(max_size=MAX_AGENTS)
         self._descriptions = descriptions
         self._view_rates, self._log_rates = RateLimiter(VIEW_RATE), RateLimiter(LOG_RATE)
         self._waiting_views, self._view_turns = ConcurrencyLimit("waiting requests for views"), Turns(1)
@@ -95,12 +100,14 @@ class PlayerReads:
             message = f"rate limit exceeded: {agent_id} may read {VIEW_RATE.per_second} views per second"
             raise RateLimited(message, remedy=f"retry after {wait_ms} ms", retry_after_ms=wait_ms)
         with self._waiting_views.take(connection_of(request).share, max_count=MAX_WAITING_VIEWS):
-            async with self._view_turns.take(request):
+            async with self.shares.turn(request, agent_id), self._view_turns.take(request):
                 await self.node.executor.priority.wait_for_starved_executions()
                 players = await self._latest_state()
                 with self._hiding_errors():
-                    body = await asyncio.get_running_loop().run_in_executor(
-                        _view_thread, lambda: _encode_json(players.view(agent_id)).encode()
+                    body = await self.shares.run(
+                        agent_id,
+                        lambda: _encode_json(players.view(agent_id)).encode(),
+                        in_thread=partial(asyncio.get_running_loop().run_in_executor, _view_thread),
                     )
                 self.node.ledger.failing_rules.record_view(self.node.ledger.chain.tree, agent_id, players.failures)
                 for module_id, failure in players.failures.items():
@@ -126,7 +133,7 @@ class PlayerReads:
                 position = step["after"]
 
         with self._hiding_errors():
-            return await in_decoder_thread(encode_page)
+            return await self.shares.run(agent_id, encode_page, in_thread=in_decoder_thread)
 
     async def events(self, agent_id: str, start: int, *, last: int) -> tuple[list[str], int]:
         """Return the JSON of an agent's events in some blocks from ``start`` to ``last``, and the next height to read.
@@ -136,12 +143,25 @@ class PlayerReads:
         first_height = self.node.ledger.first_height
         with self._hiding_errors():
             if start >= first_height:
-                return await in_decoder_thread(self._read_local_events, agent_id, start, last)
+                return await self._local_events(agent_id, start, last=last)
             try:
                 block = await self.node.history.block_events(start)
             except NotFound:
                 raise HistoryPruned(start, first_height=first_height) from None
             return await in_decoder_thread(_encode_events, block, agent_id), start + 1
+
+    async def _local_events(self, agent_id: str, start: int, *, last: int) -> tuple[list[str], int]:
+        """Read events from this node's blocks, and charge the agent if it has gone back to earlier blocks.
+
+        The first reading is free. Other agents decide its cost, and a throttled reader could fall ever further behind.
+        """
+        read, next_height = partial(self._read_local_events, agent_id, start, last), self._next_heights.get(agent_id, 0)
+        if start < min(next_height, last - CACHED_BLOCKS):
+            texts, end = await self.shares.run(agent_id, read, in_thread=in_decoder_thread)
+        else:
+            texts, end = await in_decoder_thread(read)
+        self._next_heights[agent_id] = max(next_height, min(end, last + 1))
+        return texts, end
 
     async def receipt(self, requester: Requester, action_id: str) -> Receipt | PendingAction:
         """Return the status of an action of the requester. Raises the same error for all other actions."""

@@ -108,7 +108,7 @@ class Progress:
         connected = [
             member.member_id for member in members if member.peer_id in peers or member.member_id == self.node_id
         ]
-        oldest = next(iter(self.mempool), None)
+        oldest = self.mempool.oldest(monotonic_ms())
         return ConsensusSnapshot(
             view=view,
             connected=tuple(connected),

@@ -44,6 +44,7 @@ from agentworld_core.ledger.chain import ChainLinks, ChainState, with_rekey, wit
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.journal import iter_events
+from agentworld_core.ledger.pacing import measure_work
 from agentworld_core.ledger.validate import Verified, replay_bundle
 from agentworld_core.messages import (
     BlockBundle,
@@ -161,6 +162,8 @@ class Ledger:
             asyncio.Lock()
         )  # held while blocks are backfilled before the first one, or old blocks are pruned
         self._height_changed = asyncio.Event()
+        self.head_work: Sequence[int] = ()
+        """The work of each action of the last committed block, if this node has executed it (see ``measure_work``)."""
         self._listeners: list[Callable[[BlockBundle], None]] = []
         self.on_damaged: Callable[[str], object] = lambda _content_hash: None
         """Called, from any thread, with the content id of a blob that should be stored but is missing or corrupt."""
@@ -865,7 +868,7 @@ class Ledger:
             self.chain = chain
             if bundle.block.snapshot_ref is not None:
                 self._start_snapshot_task(bundle.block)
-        self._notify_commit(bundle)
+        self._notify_commit(bundle, measure_work(execution))
         return True
 
     def _store_block(self, bundle: BlockBundle, execution: Execution, *, failures: str) -> None:
@@ -876,8 +879,9 @@ class Ledger:
                 self._world.set_facts(**{FAILING_RULES: failures})
         self._stored_failures = failures
 
-    def _notify_commit(self, bundle: BlockBundle) -> None:
+    def _notify_commit(self, bundle: BlockBundle, work: Sequence[int] = ()) -> None:
         """Wake the tasks that wait for a height, and call the commit listeners."""
+        self.head_work = work
         self._head_certificate = bundle.certificate
         self._height_changed.set()
         self._height_changed.clear()

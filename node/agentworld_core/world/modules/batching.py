@@ -37,7 +37,7 @@ class BatchWindow:
         self._module = module
         self._size = module.limits.max_batch
         self._disabled = False
-        self._fuel_per_call = self._bytes_per_output = 0
+        self.fuel_per_call = self._bytes_per_output = 0
         self._triggers: Sequence[Trigger] = ()
         self._outputs: Sequence[bytes] = ()
         self._requested = self._next_index = self._used = 0
@@ -73,13 +73,13 @@ class BatchWindow:
         size of a call.
         """
         planned = [trigger]
-        if self._disabled or self._size < 2 or not self._fuel_per_call:
+        if self._disabled or self._size < 2 or not self.fuel_per_call:
             return planned
         limits = self._module.limits
         bytes_left = min(BATCH_BYTES, limits.max_mem_bytes // 4)
         max_triggers = min(
             self._size,
-            limits.max_gas // (_MARGIN * self._fuel_per_call),
+            limits.max_gas // (_MARGIN * self.fuel_per_call),
             bytes_left // (_MARGIN * self._bytes_per_output),
         )
         bytes_left -= len(trigger.encoded) + _HEADER_BYTES
@@ -153,7 +153,7 @@ class BatchWindow:
 
     def _record_cost(self, calls: int, fuel: int, output_bytes: int) -> None:
         """Store the average fuel and output size of a call, rounded up."""
-        self._fuel_per_call = max(1, -(-fuel // calls))
+        self.fuel_per_call = max(1, -(-fuel // calls))
         self._bytes_per_output = max(1, -(-output_bytes // calls))
 
 

@@ -1,0 +1,157 @@
+"""Agents share a leader's time by the work that they cause. The leader of these tests has a simulated clock."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import random
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from functools import cache
+from statistics import median
+
+import pytest
+
+from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
+from agentworld_core.ordering.work_shares import ACTIVE_MS, MAX_AGENTS, MAX_REST_MS, WORK_PER_MS, WorkShares
+from tests.unit.core.ordering.actions import action
+
+CHEAP, FULL, COMMIT_MS = 250_000, 10_000_000, 20
+template = cache(lambda name: action(name, 1))
+
+
+class Leader:
+    """Commits blocks of up to 20 actions. ``work`` has the work of each agent's calls."""
+
+    def __init__(self, work: Mapping[str, int], *, expiry_ms: int = 0):
+        self.work = dict(work)
+        self.mempool = Mempool(MempoolLimits(expiry_ms=expiry_ms), BatchLimits(max_actions=20))
+        self.now_ms = self.rested_ms = 0
+        self.latencies: dict[str, list[int]] = defaultdict(list)
+        self._sent: Counter[str] = Counter()
+
+    def send(self, name: str, count: int = 1, *, at_ms: int | None = None, kind: str = "job.run") -> None:
+        for _ in range(count):
+            self._sent[name] += 1
+            nonce = self._sent[name]
+            action_id = f"{name}/{nonce}".encode().hex().zfill(64)
+            sent = dataclasses.replace(template(name), nonce=nonce, action_id=action_id, action_kind=kind)
+            self.mempool.add(sent, now_ms=self.now_ms if at_ms is None else at_ms)
+
+    def run_until(self, end_ms: int) -> None:
+        mempool = self.mempool
+        while self.now_ms < end_ms and len(mempool):
+            assert not mempool.expire(self.now_ms)
+            batch = mempool.take_batch(self.now_ms)
+            assert mempool.is_ready(self.now_ms) == bool(batch)
+            if batch:
+                self._commit(batch)
+                continue
+            assert 0 < mempool.rest_ms(self.now_ms) <= MAX_REST_MS
+            assert mempool.oldest(self.now_ms) is None
+            rest_ms = min(mempool.rest_ms(self.now_ms), end_ms - self.now_ms)
+            self.now_ms += rest_ms
+            self.rested_ms += rest_ms
+        self.now_ms = max(self.now_ms, end_ms)
+
+    def play(self, name: str, *, count: int, pause_ms: int) -> None:
+        rng = random.Random(1)
+        for at_ms in itertools.accumulate((rng.randrange(2 * pause_ms) for _ in range(count)), initial=self.now_ms):
+            self.run_until(at_ms)
+            self.send(name, at_ms=at_ms)
+
+    def _commit(self, batch) -> None:
+        work = [(taken, self.work[taken.actor_id]) for taken in batch]
+        took_ms = COMMIT_MS + sum(amount for _, amount in work) // WORK_PER_MS
+        self.now_ms += took_ms
+        for taken in batch:
+            latencies = self.latencies[taken.actor_id]
+            latencies.append(self.now_ms - self.mempool.get(taken.action_id).since_ms)
+            assert taken.nonce == len(latencies)
+        self.mempool.remove_block([taken.action_id for taken in batch])
+        self.mempool.charge_block(batch, self.now_ms, work=work, took_ms=took_ms)
+
+
+@pytest.mark.parametrize(
+    ("rivals", "rival_work", "own_work", "pause_ms"),
+    [
+        (5, FULL, CHEAP, 300),
+        (5, FULL, CHEAP, 3000),
+        (40, FULL, CHEAP, 1000),
+        (5, FULL // 3, CHEAP, 1000),
+        (5, FULL, FULL // 3, 1000),
+        (5, 8 * FULL, CHEAP, 1000),
+    ],
+)
+def test_heavy_agents_take_equal_turns_and_leave_time_for_a_light_one(rivals, rival_work, own_work, pause_ms):
+    names = [f"rival-{number}" for number in range(rivals)]
+    leader = Leader({"ada": own_work, **dict.fromkeys(names, rival_work)})
+    for name in names * (1000 // rivals):
+        leader.send(name)
+    leader.play("ada", count=30, pause_ms=pause_ms)
+    assert median(leader.latencies["ada"]) <= 2 * COMMIT_MS
+    served = [len(leader.latencies[name]) for name in names]
+    assert min(served) >= max(4, max(served) - 2)
+    assert all(map(leader.mempool.of_actor, names))
+
+
+@pytest.mark.parametrize("work", [{"a": FULL}, dict.fromkeys("abcde", FULL), dict.fromkeys("abcde", FULL // 5)])
+def test_one_busy_agent_or_equally_busy_agents_never_rest(work):
+    leader = Leader({"spectator": 0, **work})
+    leader.send("spectator", kind="agent.register")
+    for name in work:
+        leader.send(name, 100)
+    leader.run_until(60_000)
+    assert (len(leader.mempool), leader.rested_ms) == (0, 0)
+
+
+@pytest.mark.parametrize(("work", "governor"), [(CHEAP, "nobody"), (FULL, "busy"), (FULL, "ada")])
+def test_cheap_calls_and_governance_cause_no_rest(work, governor):
+    leader = Leader({"ada": CHEAP, "busy": work})
+    leader.mempool.set_governance_keys(frozenset([template(governor).public_key]))
+    leader.send("busy", 250)
+    leader.play("ada", count=10, pause_ms=500)
+    assert leader.rested_ms == 0
+
+
+def test_the_rests_end_when_the_light_agent_has_left():
+    leader = Leader({"ada": CHEAP, "busy": FULL})
+    leader.send("ada")
+    leader.send("busy", 250)
+    leader.run_until(60_000)
+    assert ACTIVE_MS // 2 < leader.rested_ms < ACTIVE_MS
+
+
+def test_throttled_actions_do_not_expire():
+    leader = Leader({"ada": CHEAP, "busy": FULL}, expiry_ms=12_000)
+    leader.send("busy", 250)
+    leader.play("ada", count=30, pause_ms=1000)
+    assert leader.rested_ms
+    assert len(leader.latencies["busy"]) == 250
+
+
+def test_a_heavy_agent_is_served_during_a_flood_of_cheap_calls():
+    leader = Leader({"busy": FULL, **dict.fromkeys("abcde", CHEAP)})
+    leader.send("busy", 22)
+    leader.run_until(1)
+    for name in "abcde":
+        leader.send(name, 250)
+    leader.run_until(leader.now_ms + MAX_REST_MS + 100)
+    assert len(leader.latencies["busy"]) == 22
+    assert len(leader.mempool)
+
+
+@pytest.mark.parametrize(("idle_ms", "is_heavy"), [(3000, True), (30_000, False)])
+def test_a_debt_outlasts_a_short_pause_and_a_cheap_call(idle_ms, is_heavy):
+    shares = WorkShares()
+    shares.charge([("ada", 1000 * FULL), ("ada", CHEAP)], 0, took_ms=400)
+    shares.note_waiting("ada", idle_ms)
+    assert ("ada" in shares.queue) == is_heavy
+
+
+def test_the_accounts_are_bounded():
+    shares, names = WorkShares(), dict.fromkeys(map(str, range(MAX_AGENTS + 1)))
+    shares.note_active(names, 0)
+    shares.charge([(name, 3 * FULL) for name in names], 0, took_ms=1, waiting=names)
+    assert len(shares.queue) == len([*shares.active_agents(0)]) == MAX_AGENTS
+    assert [*filter(shares.is_light, names)] == ["0"]
