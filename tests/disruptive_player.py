@@ -15,8 +15,9 @@ from agentworld_client import keys
 from agentworld_client.submit import Agent
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
+from agentworld_node.api.agent_requests import MAX_AGENT_REQUESTS
 from agentworld_node.api.connections import PIECE_BYTES
-from agentworld_node.api.limits import MAX_AGENT_REQUESTS, MAX_CONCURRENT_BODIES
+from agentworld_node.api.limits import MAX_CONCURRENT_BODIES
 from tests.waiting import eventually
 
 EXPECTED_REFUSALS = {

@@ -21,15 +21,16 @@ from typing import cast
 from aiohttp import WSCloseCode, web
 
 from agentworld_core.codec import decode, encode_nested
-from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope
-from agentworld_node.api import frames
+from agentworld_core.websocket import BINARY, CLOSE, PING, PONG, build_frame
 from agentworld_node.api.action_stream import MAX_UNANSWERED_BYTES, ActionStream
 from agentworld_node.api.budget import FREE_BYTES
-from agentworld_node.api.connections import PIECE_BYTES, RETRY_AFTER_MS, Connection, connection_of
-from agentworld_node.api.frames import FrameError, FrameReader, build_close_frame, build_frame
+from agentworld_node.api.connections import PIECE_BYTES, Connection, connection_of
+from agentworld_node.api.frames import FrameError, FrameReader, answer_close, build_close_frame
 from agentworld_node.api.handshake import build_handshake_response, check_origin
 from agentworld_node.api.submission import Submitter, parse_wait
+from agentworld_node.gateway.client_admission import stopping_error
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
@@ -37,6 +38,8 @@ log = logging.getLogger(__name__)
 MAX_MESSAGE_BYTES = MAX_PAYLOAD_BYTES + 4096
 MAX_ARRIVING_BYTES = 4 * 1024 * 1024
 """The limit on the actions of all sockets in the gateway's queue. Evicting a connection would not free this memory."""
+MAX_UNPROVEN_BYTES = 32 * 1024
+"""The unanswered actions of a socket that has not shown its agent's key. The owner's actions queue behind them."""
 FRAMES_PER_TURN = 32
 MAX_FRAMES_PER_ITERATION = 512
 """The frames that all sockets together handle before the event loop serves the rest of the node."""
@@ -68,7 +71,7 @@ class ActionSockets:
         wait_seconds = parse_wait(request, default="committed")
         response, connection = build_handshake_response(request), connection_of(request)
         if self.submitter.node.stopping.is_set():
-            raise NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
+            raise stopping_error()
         with self.submitter.limits.socket(request):
             await response.prepare(request)
             connection_of(request)  # raises if the client has disconnected
@@ -171,6 +174,7 @@ class ActionSocket(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._connection.on_revoked = self.check_permit
+        self._connection.on_displaced = self._announce_displacement
 
     def connection_lost(self, _exc: Exception | None) -> None:
         self._stop()
@@ -252,14 +256,18 @@ class ActionSocket(asyncio.Protocol):
             self._stream.end_waits()
             while self._stream.has_results and not self._is_write_paused:
                 self._write_results()
-            self._close(WSCloseCode.GOING_AWAY, "the node is stopping; try another node")
+            self._close(WSCloseCode.GOING_AWAY, str(stopping_error()))
+
+    def _announce_displacement(self) -> None:
+        reason = "this agent has too many connections that have sent no new action; open a new one to act"
+        self._close(WSCloseCode.TRY_AGAIN_LATER, reason)
 
     def _write_results(self) -> None:
         """Send the results that are ready with one write. If they exceed PIECE_BYTES, leave the rest for later."""
         messages, size = [], 0
         with closing(self._stream.take_results()) as results:
             for fields in results:
-                messages.append(message := build_frame(frames.BINARY, encode_nested(fields)))
+                messages.append(message := build_frame(BINARY, encode_nested(fields)))
                 size += len(message)
                 if size >= PIECE_BYTES:
                     self.schedule()
@@ -311,27 +319,28 @@ class ActionSocket(asyncio.Protocol):
         return False
 
     def _may_hold_more(self) -> bool:
-        return self._stream.unanswered_bytes < MAX_UNANSWERED_BYTES and self._connection.budget.has_spare_room()
+        limit = MAX_UNPROVEN_BYTES if self._connection.share.is_unproven else MAX_UNANSWERED_BYTES
+        return self._stream.unanswered_bytes < limit and self._connection.budget.has_spare_room()
 
     def _handle_frame(self, opcode: int, payload: bytes) -> None:
         self._active_at = time.monotonic()
         self._sockets.handled_frames += 1
-        if opcode == frames.BINARY:
+        if opcode == BINARY:
             try:
                 action = decode(ActionEnvelope, payload, limit=MAX_MESSAGE_BYTES)
             except AgentWorldError as error:
                 self._close(WSCloseCode.INVALID_TEXT, f"a message is not one CBOR action: {error}")
             else:
                 self._stream.add(action, len(payload))
-        elif opcode == frames.CLOSE:
-            self._close(WSCloseCode.OK, "")
+        elif opcode == CLOSE:
+            self._close(*answer_close(payload))
             self._transport.close()
         elif self._extra_frames >= MAX_EXTRA_FRAMES:
             raise FrameError(WSCloseCode.TRY_AGAIN_LATER, "too many pings, pongs or fragments; send fewer")
         else:
             self._extra_frames += 1
-            if opcode == frames.PING:
-                self._transport.write(build_frame(frames.PONG, payload))
+            if opcode == PING:
+                self._transport.write(build_frame(PONG, payload))
 
     def _close(self, code: int, reason: str) -> None:
         """Send a close frame. The client will send its unanswered actions again."""
@@ -353,7 +362,7 @@ class ActionSocket(asyncio.Protocol):
             frame = self._reader.next_frame()
             if frame is None:
                 return
-            if frame[0] == frames.CLOSE:
+            if frame[0] == CLOSE:
                 self._transport.close()
                 return
         self._is_unreadable = True

@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from agentworld_core.access import Client
-from agentworld_core.errors import AgentWorldError, Paused
+from agentworld_core.errors import AgentWorldError, Busy, Paused
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.refusals import Refusal, RefusedActions
 from agentworld_core.signing import key_id_of
@@ -25,7 +25,7 @@ from agentworld_core.world.state import NonceWindow
 from agentworld_node.api.connections import RETRY_AFTER_MS, Connection
 from agentworld_node.api.limits import BODY_COPIES
 from agentworld_node.api.submission import SUBMITTED_ACTION_BYTES, Submitter, describe_result, player_of
-from agentworld_node.gateway.gateway import SubmitResult
+from agentworld_node.gateway.client_admission import SubmitResult
 from agentworld_node.node import Node
 from agentworld_node.time_control import paused_error
 
@@ -108,7 +108,8 @@ class ActionStream:
         self.unanswered_bytes = 0
         self.refused = RefusedActions(partial(_is_obsolete, submitter.node))
         self._submitter, self._gateway, self._owner = submitter, submitter.node.gateway, owner
-        self._share, self._player = connection.share, player_of(connection)
+        self._connection, self._player = connection, player_of(connection)
+        self._agent_id = "" if self._player is None else self._player.agent_id
         self._wait_seconds = wait_seconds
         self._is_stopped = False
         self._paused, self._unscreened, self._unresolved = _Stage(), _Stage(), _Stage()
@@ -133,7 +134,9 @@ class ActionStream:
         entry = _Entry(action, message_bytes)
         self.unanswered_bytes += entry.size
         submitter = self._submitter
-        if submitter.obeys_pause((action,)) and (self._paused.entries or not submitter.node.time_control.is_open()):
+        if error := self._try_to_prove(action):
+            self._refuse(entry, error)
+        elif submitter.obeys_pause((action,)) and (self._paused.entries or not submitter.node.time_control.is_open()):
             self._hold(entry)
         else:
             self._admit(entry)
@@ -176,6 +179,25 @@ class ActionStream:
 
     # From the arrival to the gateway
 
+    def _try_to_prove(self, action: ActionEnvelope) -> Busy | None:
+        """Move the socket to its agent's share if the action shows the key. Return an error if that share is full."""
+        if not self._agent_id or action.public_key == self._connection.proven_key:
+            return None
+        try:
+            if self._submitter.proofs.find_proof((action,), self._agent_id):
+                self._submitter.limits.prove_socket(self._connection, action.public_key)
+        except Busy as error:
+            return error.with_traceback(None)
+        return None
+
+    def _charge(self, entry: _Entry) -> int:
+        """Charge an action to the rate limit, and return the delay of its result in ms. Raises RateLimited."""
+        rate_limiter, share = self._submitter.rate_limiter, self._connection.share
+        if share.is_unproven and not rate_limiter.has_credit(share):
+            is_repeat = partial(self._submitter.proofs.is_repeat, agent_id=self._agent_id)
+            return rate_limiter.admit_repeats(share, (entry.action,), is_repeat=is_repeat).delay_ms
+        return rate_limiter.charge_message(share, entry.action, entry.message_bytes)
+
     def _hold(self, entry: _Entry) -> None:
         if self._paused_bytes >= MAX_PAUSED_BYTES:
             self._refuse(entry, paused_error(retry_after_ms=RETRY_AFTER_MS))
@@ -191,10 +213,10 @@ class ActionStream:
             error = paused.with_traceback(None)
         entries, self._paused.entries, self._paused_bytes = self._paused.entries, {}, 0
         for entry in entries:
-            if error is None:
-                self._admit(entry)
+            if refusal := error or self._try_to_prove(entry.action):  # the key may have changed during the pause
+                self._refuse(entry, refusal)
             else:
-                self._refuse(entry, error)
+                self._admit(entry)
 
     def _admit(self, entry: _Entry) -> None:
         """Apply the rate limit and the screening, and queue the action for the gateway."""
@@ -203,7 +225,7 @@ class ActionStream:
             self._refuse(entry, _with_retry_delay(error))
             return
         try:
-            delay_ms = self._submitter.rate_limiter.charge_message(self._share, action, entry.message_bytes)
+            delay_ms = self._charge(entry)
         except AgentWorldError as refusal:
             self._refuse(entry, refusal.with_traceback(None))
             return
@@ -244,7 +266,7 @@ class ActionStream:
         self._owner.count_arriving(entry.size)
         self._gateway.submit_soon(
             (entry.action,),
-            source=self._share.name,
+            source=self._connection.full_share.name,
             precheck=partial(self._precheck, entry.action),
             on_result=partial(self._on_result, entry, on_admission),
             will_wait=self._wait_seconds > 0,
@@ -302,6 +324,8 @@ class ActionStream:
     def _finish(self, entry: _Entry, result: SubmitResult) -> None:
         if self._is_stopped:
             return
+        if self._connection.proven_key is not None:
+            self._submitter.proofs.note_result(entry.action, result)
         if entry.answer_at and (delay := entry.answer_at - time.monotonic()) > 0:
             self._delayed[entry] = result, asyncio.get_running_loop().call_later(delay, self._end_delay, entry)
         else:

@@ -54,7 +54,7 @@ class Account:
 
     def __init__(self, budget: MemoryBudget, *, owner: str, disconnect: Callable[[], None]):
         self.owner = owner
-        self.is_agent = False
+        self.is_agent = self.is_unproven = False
         self.disconnect = disconnect
         self.waits_for_client = True
         self.progress_at = self.holding_since = time.monotonic()
@@ -74,9 +74,15 @@ class Account:
         """Return whether the server has waited too long for the client to read or send."""
         return self.waits_for_client and now - self.progress_at >= STALL_SECONDS
 
-    def transfer(self, owner: str, *, is_agent: bool = False) -> None:
+    def is_overdue(self, now: float, *, within_share: bool) -> bool:
+        """Return whether the connection may be closed to make room, in its own share or in the whole budget."""
+        # The first request of an agent waits for room in the unproven share, which any holder of its token can fill.
+        hold_seconds = STALL_SECONDS if within_share and self.is_unproven else HOLD_SECONDS
+        return self.is_stalled(now) or now - self.holding_since >= hold_seconds
+
+    def transfer(self, owner: str, *, is_agent: bool = False, is_unproven: bool = False) -> None:
         """Move the connection's charges to the share of another client, as when a proxy reuses the connection."""
-        self.is_agent = is_agent
+        self.is_agent, self.is_unproven = is_agent, is_unproven
         if self.charged_bytes and owner != self.owner:
             self._budget.add(self.owner, -self.charged_bytes)
             self._budget.add(owner, self.charged_bytes)
@@ -234,8 +240,7 @@ class MemoryBudget:
             overdue = [
                 account
                 for account in self.holders
-                if owner in (None, account.owner)
-                and (account.is_stalled(now) or now - account.holding_since >= HOLD_SECONDS)
+                if owner in (None, account.owner) and account.is_overdue(now, within_share=owner is not None)
             ]
             self._evict(overdue, until=lambda: self.has_room(owner))
             # We also yield after an eviction, so that the memory is freed before the caller allocates more.

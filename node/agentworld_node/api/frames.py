@@ -8,12 +8,25 @@ from __future__ import annotations
 
 from aiohttp import WSCloseCode
 
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
-"""The opcodes of frames."""
+from agentworld_core.websocket import (
+    BINARY,
+    CLOSE,
+    CONTINUATION,
+    FINAL,
+    MASK_BYTES,
+    MASKED,
+    MAX_SHORT_LENGTH,
+    PING,
+    PONG,
+    TEXT,
+    apply_mask,
+    build_frame,
+    parse_header,
+)
 
-_FINAL, _RESERVED, _OPCODE, _MASKED, _LENGTH = 0x80, 0x70, 0x0F, 0x80, 0x7F
-_MAX_SHORT_LENGTH, _TWO_BYTE_LENGTH, _EIGHT_BYTE_LENGTH = 125, 126, 127
-_MASK_BYTES = 4
+_RESERVED, _OPCODE = 0x70, 0x0F
+_CLOSE_CODES = (range(1000, 1004), range(1007, 1015), range(3000, 5000))
+"""The codes that a close frame may carry. The others are unassigned, or reserved for local reports."""
 
 
 class FrameError(Exception):
@@ -52,32 +65,29 @@ class FrameReader:
         The last fragment of a message is returned as BINARY with the whole message, and the others as CONTINUATION.
         """
         data = self._data
-        if len(data) < 2:
+        if (header := parse_header(data)) is None:
             return None
-        first, size, start = data[0], data[1] & _LENGTH, 2
-        if size > _MAX_SHORT_LENGTH:
-            start = 4 if size == _TWO_BYTE_LENGTH else 10
-            if len(data) < start:
-                return None
-            size = int.from_bytes(data[2:start])
-        is_whole_message = first == _FINAL | BINARY and self._fragments is None
-        if not (is_whole_message and data[1] & _MASKED and size <= self._max_message_bytes):
+        first, (start, size) = data[0], header
+        is_whole_message = first == FINAL | BINARY and self._fragments is None
+        if not (is_whole_message and data[1] & MASKED and size <= self._max_message_bytes):
             self._check_header(first, size)
-        end = start + _MASK_BYTES + size
+        end = start + MASK_BYTES + size
         if len(data) < end:
             return None
-        payload = _unmask(data[start + _MASK_BYTES : end], data[start : start + _MASK_BYTES])
+        payload = apply_mask(data[start + MASK_BYTES : end], data[start : start + MASK_BYTES])
         del data[:end]
         if is_whole_message or first & _OPCODE >= CLOSE:
             return first & _OPCODE, payload
-        return self._add_fragment(payload, is_last=bool(first & _FINAL))
+        return self._add_fragment(payload, is_last=bool(first & FINAL))
 
     def _check_header(self, first: int, size: int) -> None:
         opcode = first & _OPCODE
-        if first & _RESERVED or not self._data[1] & _MASKED:
+        if first & _RESERVED or not self._data[1] & MASKED:
             raise FrameError(WSCloseCode.PROTOCOL_ERROR, "frames must be masked, and must not use an extension")
+        if size >= 2**63:
+            raise FrameError(WSCloseCode.PROTOCOL_ERROR, "the highest bit of a frame's length must be 0")
         if opcode in (CLOSE, PING, PONG):
-            if not first & _FINAL or size > _MAX_SHORT_LENGTH:
+            if not first & FINAL or size > MAX_SHORT_LENGTH:
                 raise FrameError(WSCloseCode.PROTOCOL_ERROR, "a control frame is fragmented or too long")
         elif opcode == TEXT:
             raise FrameError(WSCloseCode.UNSUPPORTED_DATA, "text is not supported; send actions as binary messages")
@@ -94,25 +104,21 @@ class FrameReader:
         return (BINARY, bytes(fragments)) if is_last else (CONTINUATION, b"")
 
 
-def _unmask(payload: bytearray, mask: bytearray) -> bytes:
-    size = len(payload)
-    repeated_mask = (mask * (size // _MASK_BYTES + 1))[:size]
-    return (int.from_bytes(payload, "little") ^ int.from_bytes(repeated_mask, "little")).to_bytes(size, "little")
-
-
-def build_frame(opcode: int, payload: bytes) -> bytes:
-    """Return an unfragmented frame from the server."""
-    size = len(payload)
-    if size <= _MAX_SHORT_LENGTH:
-        return bytes((_FINAL | opcode, size)) + payload
-    if size < 2**16:
-        return bytes((_FINAL | opcode, _TWO_BYTE_LENGTH)) + size.to_bytes(2) + payload
-    return bytes((_FINAL | opcode, _EIGHT_BYTE_LENGTH)) + size.to_bytes(8) + payload
+def answer_close(payload: bytes) -> tuple[int, str]:
+    """Return the code and the reason with which to answer the payload of a close frame."""
+    code = int.from_bytes(payload[:2])
+    if payload and not any(code in codes for codes in _CLOSE_CODES):
+        return WSCloseCode.PROTOCOL_ERROR, "a close frame has an invalid code"
+    try:
+        payload[2:].decode()
+    except UnicodeDecodeError:
+        return WSCloseCode.INVALID_TEXT, "the reason of a close frame is not UTF-8"
+    return WSCloseCode.OK, ""
 
 
 def build_close_frame(code: int, reason: str) -> bytes:
     """Return a close frame. A reason that does not fit into it is shortened."""
-    text, room = reason.encode(errors="replace"), _MAX_SHORT_LENGTH - 2
+    text, room = reason.encode(errors="replace"), MAX_SHORT_LENGTH - 2
     if len(text) > room:
         text = text[: room - 3].decode(errors="ignore").rsplit(" ", 1)[0].encode() + b"..."
     return build_frame(CLOSE, code.to_bytes(2) + text)

@@ -39,6 +39,7 @@ from agentworld_node.api.shares import GUEST_AGENT_HEADER
 from agentworld_node.api.tls import tls_required_error
 from agentworld_node.metrics import Metrics
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, issuer_unavailable_error
+from agentworld_node.revoked_tokens import check_not_revoked
 from agentworld_node.util.aio import sleep_aligned
 
 RECHECK_INTERVAL_SECONDS = 1.0
@@ -88,8 +89,8 @@ class Guard:
             if client is None:
                 try:
                     client = self._identify(attempt)
-                except UnknownSigningKey:
-                    await self._refresh_issuer_keys(connection)
+                except UnknownSigningKey as unknown:
+                    await self._refresh_issuer_keys(connection, unknown.issuer)
                     client = self._identify(attempt)
                 self._grant(permit, client)
         except AgentWorldError as error:
@@ -166,9 +167,9 @@ class Guard:
         if self._access is not None:
             await self._access.issuer_keys.run()
 
-    async def _refresh_issuer_keys(self, connection: Connection) -> None:
+    async def _refresh_issuer_keys(self, connection: Connection, issuer: str) -> None:
         async with connection.while_connected():
-            if self._access is None or not await self._access.issuer_keys.refresh():
+            if self._access is None or not await self._access.issuer_keys.refresh(issuer):
                 raise issuer_unavailable_error() from None
 
     def _describe(self, request: web.Request, connection: Connection) -> Attempt:
@@ -258,7 +259,8 @@ class Guard:
     def _authenticate(self, policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool) -> Client:
         now_ms, identify_player = unix_ms(), None
         if self._players is not None and policy is not None and policy.players is not None:
-            identify_player = functools.partial(self._players.identify, policy.players, now_ms=now_ms)
+            check = functools.partial(check_not_revoked, policy, self._is_banned)
+            identify_player = functools.partial(self._players.identify, policy.players, now_ms=now_ms, check=check)
         return authenticate(
             policy, token, is_internal_port=is_internal_port, now_ms=now_ms, identify_player=identify_player
         )

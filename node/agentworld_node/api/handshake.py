@@ -15,6 +15,7 @@ from aiohttp import web
 from agentworld_core.errors import InvalidField, Unauthorized
 
 PROTOCOL_HEADER = "Sec-WebSocket-Protocol"
+VERSION_HEADER, VERSION = "Sec-WebSocket-Version", "13"
 SUBPROTOCOL = "agentworld.v1"
 TOKEN_PREFIX = "agentworld.token."  # noqa: S105 - a prefix, not a secret
 """The prefix of the subprotocol that replaces the Authorization header. The token follows in base64url."""
@@ -28,7 +29,7 @@ _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 def offered_token(request: web.Request, prefix: str) -> str | None:
     """Return the token in the subprotocol with this prefix, or None. Raises InvalidField if it is malformed."""
-    for name in _offered_subprotocols(request):
+    for name in _list_header(request, PROTOCOL_HEADER):
         if name.startswith(prefix):
             text = name.removeprefix(prefix)
             try:
@@ -63,18 +64,17 @@ def check_origin(request: web.Request) -> None:
 def build_handshake_response(request: web.Request) -> web.StreamResponse:
     """Return the response that accepts a WebSocket. Raises InvalidField if the request is not a valid handshake."""
     headers = request.headers
-    is_upgrade = (
-        headers.get("Upgrade", "").lower() == "websocket" and "upgrade" in headers.get("Connection", "").lower()
-    )
+    options = [option.lower() for option in _list_header(request, "Connection")]
+    is_upgrade = headers.get("Upgrade", "").lower() == "websocket" and "upgrade" in options
     if request.method != "GET" or not is_upgrade or request.body_exists:
         raise InvalidField(
             "must be websocket, in a GET request without a body",
             field="Upgrade",
             remedy="use a WebSocket client, and a proxy that forwards upgrades, or send POST /v1/actions instead",
         )
-    if (version := headers.get("Sec-WebSocket-Version")) != "13":
-        raise InvalidField("must be 13", field="Sec-WebSocket-Version", value=version)
-    if not _KEY.fullmatch(key := headers.get("Sec-WebSocket-Key", "")):
+    if (version := ", ".join(headers.getall(VERSION_HEADER, ()))) != VERSION:
+        raise InvalidField(f"must be {VERSION}", field=VERSION_HEADER, value=version or None)
+    if not _KEY.fullmatch(key := ", ".join(headers.getall("Sec-WebSocket-Key", ()))):
         raise InvalidField("must be 16 bytes in base64", field="Sec-WebSocket-Key", value=key)
     digest = hashlib.sha1(f"{key}{_KEY_SUFFIX}".encode(), usedforsecurity=False).digest()
     fields = {
@@ -82,12 +82,12 @@ def build_handshake_response(request: web.Request) -> web.StreamResponse:
         "Connection": "upgrade",
         "Sec-WebSocket-Accept": base64.b64encode(digest).decode(),
     }
-    if SUBPROTOCOL in _offered_subprotocols(request):
+    if SUBPROTOCOL in _list_header(request, PROTOCOL_HEADER):
         fields[PROTOCOL_HEADER] = SUBPROTOCOL
     response = web.StreamResponse(status=101, headers=fields)
     response.force_close()
     return response
 
 
-def _offered_subprotocols(request: web.Request) -> list[str]:
-    return [name.strip() for line in request.headers.getall(PROTOCOL_HEADER, ()) for name in line.split(",")]
+def _list_header(request: web.Request, header: str) -> list[str]:
+    return [name.strip() for line in request.headers.getall(header, ()) for name in line.split(",")]

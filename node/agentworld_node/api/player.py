@@ -26,9 +26,9 @@ from agentworld_client.player_requests import (
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import visible_receipt
 from agentworld_core.access import Client, Role, other_agent_error
-from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_hash
-from agentworld_core.ordering.mempool import RETRY_AFTER_MS
+from agentworld_core.world.agent_keys import read_registration
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.api.connections import connection_of
 from agentworld_node.api.limits import MAX_HEIGHT
@@ -37,6 +37,7 @@ from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.receipts import status_document
 from agentworld_node.api.requests import compressed_json_response, query_integer
 from agentworld_node.api.screening import usable_description
+from agentworld_node.gateway.client_admission import stopping_error
 
 PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
 
@@ -95,7 +96,7 @@ async def rows(request: web.Request) -> web.Response:
     reads, requester = request.app[PLAYER_READS], _authenticate(request)
     if not table:
         raise InvalidField("is required", field="table", remedy="use one of the tables that /v1/player/view lists")
-    async with reads.limits.large_response(request):
+    async with reads.shares.turn(request, requester.agent_id), reads.limits.large_response(request):
         body = await reads.rows(requester.agent_id, table, prefix=prefix, after=after, limit=limit)
         _check_key(request, requester)
         return await compressed_json_response(request, body)
@@ -108,7 +109,10 @@ async def events(request: web.Request) -> web.Response:
     ledger = reads.node.ledger
     while True:
         may_wait = await _wait_for_block(request, start, deadline=deadline)
-        async with reads.limits.large_response(request, is_slow=start < ledger.first_height):
+        async with (
+            reads.shares.turn(request, requester.agent_id),
+            reads.limits.large_response(request, is_slow=start < ledger.first_height),
+        ):
             height = ledger.height
             texts, start = await reads.events(requester.agent_id, start, last=height)
             _check_key(request, requester)
@@ -133,6 +137,10 @@ def _verify(request: web.Request) -> Requester:
     )
     if error := other_agent_error(_client_of(request), requester.agent_id):
         raise error
+    if (connection := connection_of(request)).share.is_unproven:
+        record = read_registration(ledger.chain.tree, requester.agent_id)
+        if record is not None and record.public_key == requester.public_key:
+            request.app[PLAYER_READS].limits.agents.prove(connection, requester.public_key)
     return requester
 
 
@@ -186,7 +194,7 @@ async def _wait_for_block(request: web.Request, height: int, *, deadline: float)
                 committed.cancel()
                 stopping.cancel()
         if node.stopping.is_set():
-            raise NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
+            raise stopping_error()
     return now() < deadline
 
 

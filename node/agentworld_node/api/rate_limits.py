@@ -8,12 +8,15 @@ An agent with a player token can borrow the first credit of a request. The actio
 response is delayed until the credit is paid, which slows the client down. If its concurrent requests were refused or
 held back instead, a later nonce could overtake an earlier one, whose action would then be refused permanently.
 
+An agent pays only for requests that show its key. The other requests with its token have a bucket of their own.
+
 Only players pay by size, because the upload of a module would otherwise take 48 times as long.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from itertools import takewhile
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import encode
@@ -31,6 +34,8 @@ BODY_CREDIT_BYTES = 64 * 1024
 """A player also pays one credit for this many bytes of a request's body, which the node must decode in any case."""
 MAX_DELAY_MS = 8000
 """The time for which an agent can borrow credits. By default, it covers the 64 requests of a Python client."""
+MAX_FREE_REPEATS = 64
+FREE_REPEAT_DELAY_MS = 1000
 
 
 class ClientRateLimited(RateLimited):
@@ -64,14 +69,36 @@ class ClientRateLimiter:
         self._agents = RateLimiter(limit or DEFAULT_AGENT_RATE)
         self._metrics = metrics
 
+    def has_credit(self, share: Share) -> bool:
+        """Return whether a client has a credit left, or may borrow one."""
+        limiter = self._limiter_of(share)
+        return limiter is None or limiter.wait_ms(share.rate_name, now_ms=monotonic_ms()) <= _max_delay_ms(share)
+
+    def check_credit(self, *shares: Share) -> None:
+        """Raise RateLimited unless each of an agent's shares has a credit. This charges nothing."""
+        for share in shares:
+            if not self.has_credit(share):
+                raise self._refusal(self._agents, share, 1)
+
+    def admit_repeats(
+        self, share: Share, actions: Sequence[ActionEnvelope], *, is_repeat: Callable[[ActionEnvelope], bool]
+    ) -> Admission:
+        """Admit the leading repeats of an unproven request that has no credit. Raises RateLimited if there are none.
+
+        After a reconnect, the owner repeats its actions to learn their results, and a repeat proves nothing. Refusing
+        it would let any holder of the token stall the owner, so it is only delayed.
+        """
+        repeats = list(takewhile(is_repeat, actions[:MAX_FREE_REPEATS]))
+        if not repeats:
+            raise self._refusal(self._agents, share, 1)
+        refusals = self._refusals(self._agents, share, actions[len(repeats) :])
+        return Admission(actions=repeats, refusals=refusals, delay_ms=FREE_REPEAT_DELAY_MS)
+
     def charge_request(self, share: Share) -> None:
-        """Charge the first credit of a request, before its body is read. Raises RateLimited if there is none."""
+        """Charge the first credit of a request. Raises RateLimited if there is none."""
         if (limiter := self._limiter_of(share)) is None:
             return
-        now_ms = monotonic_ms()
-        if limiter.wait_ms(share.rate_name, now_ms=now_ms) > _max_delay_ms(share):
-            raise self._refusal(limiter, share, 1)
-        if not limiter.borrow(share.rate_name, now_ms=now_ms, count=1):
+        if not self.has_credit(share) or not limiter.borrow(share.rate_name, now_ms=monotonic_ms(), count=1):
             raise self._refusal(limiter, share, 1)
 
     def charge_body(self, share: Share, size: int) -> None:
@@ -143,4 +170,4 @@ def _cost(share: Share, action: ActionEnvelope) -> int:
 
 
 def _max_delay_ms(share: Share) -> int:
-    return MAX_DELAY_MS if share.is_agent else 0
+    return MAX_DELAY_MS if share.is_agent and not share.is_unproven else 0

@@ -8,7 +8,7 @@ from agentworld_client.json_format import receipt_document
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import Receipt
 from agentworld_core.ordering.mempool import PendingAction
-from agentworld_node.gateway.gateway import SubmitResult
+from agentworld_node.gateway.client_admission import SubmitResult
 
 
 def result_document(result: SubmitResult) -> dict[str, Any]:

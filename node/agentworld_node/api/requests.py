@@ -26,6 +26,7 @@ from agentworld_core.errors import (
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, ActionEnvelope, Actions
 from agentworld_core.text_input import parse_json
 from agentworld_node.api.bodies import UnsupportedMediaType
+from agentworld_node.api.handshake import VERSION, VERSION_HEADER
 from agentworld_node.api.limits import MAX_BODY_BYTES
 
 JSON = "application/json"
@@ -279,6 +280,8 @@ def error_response(
     if isinstance(error, Unauthenticated):
         detail = ', error="invalid_token"' if error.reason == "invalid_token" else ""
         headers["WWW-Authenticate"] = f'Bearer realm="agent-world"{detail}'
+    if error.field == VERSION_HEADER:
+        headers[VERSION_HEADER] = VERSION
     if error.retry_after_ms:
         headers["Retry-After"] = str(math.ceil(error.retry_after_ms / 1000))
     return web.json_response({"error": error.as_dict()}, status=status or error.http_status, headers=headers)

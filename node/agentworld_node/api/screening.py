@@ -49,6 +49,10 @@ class Screening:
 
     def check_simple(self, action: ActionEnvelope, client: Client) -> AgentWorldError | None:
         """Return the result of ``screen`` for a simple action, without waiting."""
+        return self.check_signature(action) or _check_rights(action, client)
+
+    def check_signature(self, action: ActionEnvelope) -> AgentWorldError | None:
+        """Run the stateless checks of one action, unless it has passed them before, and return its error or None."""
         verifier, world_id = self._node.verifier, self._node.ledger.genesis.world_id
         if not verifier.is_verified(envelope_id(action)):
             try:
@@ -57,7 +61,7 @@ class Screening:
             except AgentWorldError as error:
                 return error.with_traceback(None)
             verifier.mark_verified((action,))
-        return _check_rights(action, client)
+        return None
 
     @asynccontextmanager
     async def screen(

@@ -41,7 +41,6 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.signing import unsigned_id
-from agentworld_core.world.agent_keys import is_banned
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.service import AlertService
@@ -139,7 +138,11 @@ def build_app(node: Node) -> web.Application:
         {operation.route.handler: operation.role for operation in operations},
         node.access_file,
         node.metrics,
-        is_banned=lambda agent_id: node.ledger.executes and is_banned(node.ledger.chain.tree, agent_id),
+        is_banned=lambda agent_id: (
+            node.access_file is not None
+            and node.ledger.executes
+            and node.access_file.bans.is_banned(node.ledger.chain.tree, agent_id)
+        ),
     )
     limits, query_check = ApiLimits(), build_query_check(query_parameters)
     middlewares = [bounded_memory, errors_as_json, host_check, guard.check, limits.count_agent_requests, query_check]

@@ -8,6 +8,8 @@
 | No token | the address | the address | the address |
 
 The guests of a share proxy count like the users of a shared Player token, each with its own address.
+
+A player token can leak. A request therefore uses a separate, *unproven* share until it has shown the agent's key.
 """
 
 from __future__ import annotations
@@ -45,6 +47,25 @@ class Share:
     group: str = ""
     is_agent: bool = False
     is_player: bool = False
+    is_unproven: bool = False
+
+
+def initial_share(share: Share) -> Share:
+    """Return the share in which a client's requests start. Only an agent has a separate one."""
+    if not share.is_agent:
+        return share
+    name, description = f"unproven {share.name}", f"a client without a new signature of {share.description}"
+    return Share(
+        name=name,
+        memory_owner=name,
+        rate_name=name,
+        description=description,
+        rate_description=description,
+        group=share.group,
+        is_agent=True,
+        is_player=True,
+        is_unproven=True,
+    )
 
 
 def share_of(client: Client | None, address: str, *, guest_address: str = "") -> Share:

@@ -18,6 +18,7 @@ from aiohttp import web
 from agentworld_client.startup import Startup
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.access_file import AccessFile
+from agentworld_node.api.connections import MAX_HEADER_BYTES
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.network.interface import hosts_to_listen_on
@@ -79,7 +80,12 @@ class StartupServer:
         probes = [web.get("/livez", self._livez), web.get("/readyz", self._readyz)]
         app.add_routes([*probes, web.route("*", "/{path:.*}", self._refuse)])
         runner = web.AppRunner(
-            app, auto_decompress=False, access_log=None, logger=create_server_logger(), shutdown_timeout=0.5
+            app,
+            max_field_size=MAX_HEADER_BYTES,
+            auto_decompress=False,
+            access_log=None,
+            logger=create_server_logger(),
+            shutdown_timeout=0.5,
         )
         await runner.setup()
         assert runner.server is not None

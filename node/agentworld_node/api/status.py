@@ -125,6 +125,9 @@ class StatusReporter:
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
             access_revision="" if node.access is None else node.access.revision,
             issuer_problem="" if node.access_file is None else node.access_file.issuer_keys.problem,
+            unrecorded_bans=node.access_file.bans.report(node.ledger.chain.tree)
+            if node.access_file and node.ledger.executes
+            else (),
         )
 
     def _active_modules(self) -> tuple[ActiveModule, ...]:

@@ -10,6 +10,7 @@ The first line of the handler's docstring is its summary in ``/openapi.json``.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import logging
 from collections.abc import Sequence
@@ -27,6 +28,7 @@ from agentworld_core.errors import (
     InvalidField,
     MalformedEncoding,
     NonceUsed,
+    RateLimited,
     ReceiptPruned,
     TooLarge,
 )
@@ -36,15 +38,16 @@ from agentworld_core.signing import key_id_of
 from agentworld_core.world.agent_keys import WRONG_KEY
 from agentworld_core.world.state import NonceWindow
 from agentworld_node.api import requests
-from agentworld_node.api.connections import Connection, connection_of
+from agentworld_node.api.connections import PIECE_BYTES, Connection, connection_of
 from agentworld_node.api.guard import Guard
+from agentworld_node.api.key_proofs import KeyProofs
 from agentworld_node.api.limits import MAX_BODY_BYTES, MAX_WAIT_SECONDS
 from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.rate_limits import Admission, ClientRateLimiter
 from agentworld_node.api.receipts import result_document
 from agentworld_node.api.requests import JSON, attribute_to_body, check_media_type, parse_json_body, query_integer
 from agentworld_node.api.screening import Screening
-from agentworld_node.gateway.gateway import Accepted, SubmitResult
+from agentworld_node.gateway.client_admission import Accepted, SubmitResult
 
 log = logging.getLogger(__name__)
 
@@ -60,6 +63,7 @@ class Submitter:
         self.node, self.limits, self.guard = reads.node, reads.limits, guard
         self.rate_limiter = ClientRateLimiter(self.node.config.rate_limit, self.node.metrics)
         self.screening = Screening(reads)
+        self.proofs = KeyProofs(self.node, self.screening)
         self._can_pause = self.node.time_control.is_enabled and not self.node.config.only_observes
 
     def obeys_pause(self, actions: Sequence[ActionEnvelope]) -> bool:
@@ -72,6 +76,11 @@ class Submitter:
         keys = {key.public_key for key in self.node.ledger.chain.directories[-1].directory.governance}
         return not all(action.public_key in keys for action in actions)
 
+    async def wait_while_paused(self, actions: Sequence[ActionEnvelope]) -> None:
+        """Wait for the end of a pause that applies to these actions. Raises Paused after a few seconds."""
+        if self.obeys_pause(actions):
+            await self.node.time_control.wait_until_open()
+
     async def submit(
         self, actions: Sequence[ActionEnvelope], connection: Connection, *, will_wait: bool
     ) -> list[SubmitResult]:
@@ -79,7 +88,7 @@ class Submitter:
         # The guard disconnects a revoked client, but its request may be waiting for a pause, a thread or the gateway.
         precheck = partial(self.guard.recheck, connection)
         results = await self.node.gateway.submit(
-            actions, source=connection.share.name, precheck=precheck, will_wait=will_wait
+            actions, source=connection.full_share.name, precheck=precheck, will_wait=will_wait
         )
         for index, action in enumerate(actions):
             if self.needs_history(action, results[index]):
@@ -158,12 +167,20 @@ async def submit(request: web.Request) -> web.Response:
     submitter, connection = request.app[SUBMITTER], connection_of(request)
     media_type = check_media_type(request, (requests.CBOR, JSON))
     wait_seconds = parse_wait(request, default="pooled")
-    admission, is_list = await _receive_actions(request, submitter, connection, media_type)
     player = player_of(connection)
+    if player is not None and player.agent_id:
+        admission, is_list = await _receive_from_agent(
+            request, submitter, agent_id=player.agent_id, media_type=media_type
+        )
+    else:
+        admission, is_list = await _receive_actions(request, submitter, connection, media_type)
     if player is None:
         results = await submitter.submit(admission.actions, connection, will_wait=wait_seconds > 0)
     else:
         results = await _submit_as_player(submitter, admission.actions, connection, player, will_wait=wait_seconds > 0)
+    if connection.proven_key is not None:
+        for action, result in zip(admission.actions, results, strict=True):
+            submitter.proofs.note_result(action, result)
     results += admission.refusals
     connection.cancel_when_lost()
     if admission.delay_ms:
@@ -213,11 +230,54 @@ async def _receive_actions(
         actions, is_list = await limits.decode(request, body, partial(decode_actions, media_type))
         del body
         connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
-        if submitter.obeys_pause(actions):
-            await submitter.node.time_control.wait_until_open()
+        await submitter.wait_while_paused(actions)
         admission = rate_limiter.admit(share, actions)
     finally:
         rate_limiter.charge_body(share, body_bytes)
+    return admission, is_list
+
+
+async def _receive_from_agent(
+    request: web.Request, submitter: Submitter, *, agent_id: str, media_type: str
+) -> tuple[Admission, bool]:
+    """Work like ``_receive_actions`` for a player token. Only the actions can tell which of its two shares must pay."""
+    limits, rate_limiter, proofs = submitter.limits, submitter.rate_limiter, submitter.proofs
+    connection = connection_of(request)
+    shares = connection.share, connection.full_share
+    body_bytes = 0
+    try:
+        body = await limits.body(request, check_large=partial(rate_limiter.check_credit, *shares))
+        body_bytes = len(body)
+        if body_bytes > PIECE_BYTES and not all(map(rate_limiter.has_credit, shares)):
+            await limits.throttle(connection, body_bytes)
+        actions, is_list = await limits.decode(request, body, partial(decode_actions, media_type))
+        del body
+    except RateLimited:
+        raise
+    except (AgentWorldError, web.HTTPException):
+        rate_limiter.charge_request(connection.share)
+        rate_limiter.charge_body(connection.share, body_bytes)
+        raise
+    connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
+    if proof := proofs.find_proof(actions, agent_id):
+        limits.agents.prove(connection, proof.public_key)
+    share = connection.share
+    if share.is_unproven and not rate_limiter.has_credit(share):
+        admission = rate_limiter.admit_repeats(share, actions, is_repeat=partial(proofs.is_repeat, agent_id=agent_id))
+        await submitter.wait_while_paused(actions)
+        return admission, is_list
+    rate_limiter.charge_request(share)
+    try:
+        await submitter.wait_while_paused(actions)
+        admission = rate_limiter.admit(share, actions)
+    finally:
+        rate_limiter.charge_body(share, body_bytes)
+    if share.is_unproven and (proof := await proofs.search_for_proof(admission.actions, agent_id)):
+        # An agent could otherwise double its rate by sending a forgery ahead of its actions.
+        limits.agents.prove(connection, proof.public_key)
+        rate_limiter.charge_request(connection.share)
+        paid = rate_limiter.admit(connection.share, admission.actions)
+        admission = dataclasses.replace(paid, refusals=[*paid.refusals, *admission.refusals])
     return admission, is_list
 
 

@@ -87,6 +87,7 @@ class TestHandshake:
         [
             (b"Upgrade: websocket", b"X: y", "Upgrade"),
             (b"Version: 13", b"Version: 8", "Sec-WebSocket-Version"),
+            (b"Connection: Upgrade", b"Connection: no-upgrade", "Upgrade"),
             (b"Key: A", b"Key: ", "Sec-WebSocket-Key"),
             (b"socket HTTP", b"socket?wait=never HTTP", "wait"),
             (b"socket HTTP", b"socket?token=secret HTTP", "token"),
@@ -102,6 +103,7 @@ class TestHandshake:
         assert answer.startswith("HTTP/1.1 400")
         assert f'"field": "{field}"' in answer
         assert "secret" not in answer
+        assert ("Sec-WebSocket-Version: 13\r\n" in answer) == (field == "Sec-WebSocket-Version")
 
 
 class TestFrames:
@@ -121,6 +123,12 @@ class TestFrames:
             (masked_frame(b"", first=0x89) * 2000, 1013),
             (masked_frame(b"", first=0x02) + masked_frame(b"", first=0x00) * 2000, 1013),
             (masked_frame((1000).to_bytes(2), first=0x88), 1000),
+            (masked_frame((4999).to_bytes(2) + "adiós".encode(), first=0x88), 1000),
+            (masked_frame(b"", first=0x88), 1000),
+            (masked_frame(b"\x03", first=0x88), 1002),
+            *[(masked_frame(code.to_bytes(2), first=0x88), 1002) for code in (0, 1005, 1015, 2999, 5000)],
+            (masked_frame((1000).to_bytes(2) + b"\xff", first=0x88), 1007),
+            (b"\x82\xff" + (2**63).to_bytes(8), 1002),
         ],
         ids=lambda value: value if isinstance(value, int) else value[:2].hex(),
     )
@@ -262,9 +270,10 @@ class TestResources:
     async def test_each_client_has_a_share_of_the_sockets(self, gate, monkeypatch):
         monkeypatch.setattr(limits, "MAX_SOCKETS", 4)
         await gate.start(players=WITH_TICKETS)
-        for token, count in ((ticket("ada"), 1), (TEAM, 2), (ticket("bob"), 1), (ticket("cy"), 0)):
+        for name, count in (("ada", 1), ("team", 2), ("bob", 1), ("cy", 0)):
+            token = TEAM if name == "team" else ticket(name)
             for _ in range(count):
-                await gate.open(token)
+                await gate.ask(*life(agent(name)), token=token)
             with pytest.raises(TurnedAway, match="503"):
                 await gate.open(token)
 

@@ -26,7 +26,7 @@ from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
 from agentworld_core.world.modules.capacity import state_size
 from agentworld_core.world.state import MailRecord
 from agentworld_core.world.tree import Tree
-from agentworld_node.api import budget, limits, rate_limits, state_room
+from agentworld_node.api import agent_requests, budget, limits, rate_limits, state_room
 from agentworld_node.api.budget import Account, MemoryBudget
 from agentworld_node.api.guard import Guard
 from agentworld_node.api.limits import ConcurrencyLimit
@@ -130,22 +130,27 @@ class TestSlots:
     async def test_waiting_requests_count_for_their_agent_on_a_reused_connection(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "MAX_AGENT_REQUESTS", 2)
+        monkeypatch.setattr(agent_requests, "MAX_AGENT_REQUESTS", 2)
         (node,) = await alone.start("g0")  # without its validator, so that no action is committed
-        waits = [asyncio.create_task(outcomes(node, "eve", [register(agent("eve"))])) for _ in range(2)]
+        players = {name: agent(name) for name in ("eve", "ada", "team")}
+        waits = [asyncio.create_task(outcomes(node, "eve", [register(players["eve"])])) for _ in range(2)]
         await eventually(lambda: node.node.gateway._waiters.count == 2)
         statuses = []
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=1)) as proxy:
             for token in ("eve", "ada", "eve", "team"):
-                headers = {"Authorization": f"Bearer {token}"}
-                async with proxy.get(f"{node.url}/v1/player/world", headers=headers) as response:
+                headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/cbor"}
+                body = encode(register(players[token]))
+                async with proxy.post(f"{node.url}/v1/actions", data=body, headers=headers) as response:
                     statuses.append((response.status, "retry_after_ms" in await response.text()))
-        assert statuses == [(503, True), (200, False), (503, True), (200, False)]
+        assert statuses == [(503, True), (202, False), (503, True), (202, False)]
         node.node.gateway.release_waiters()
         await asyncio.gather(*waits)
-        assert not node.server.app[LIMITS]._agent_requests
+        assert not node.server.app[LIMITS].agents._agents
 
-    async def test_stalled_uploads_of_an_agent_take_one_slot(self, node: RunningNode) -> None:
+    async def test_stalled_uploads_of_an_agent_take_one_slot(
+        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(limits, "AGENT_BODY_BYTES", 32 * KIB)
         bodies = node.server.app[LIMITS]._bodies
         async with stalled_uploads(node.url, "eve", count=limits.MAX_CONCURRENT_BODIES):
             await eventually(lambda: len(node.server.connections.budget.holders) == limits.MAX_CONCURRENT_BODIES)
@@ -171,7 +176,7 @@ async def test_the_share_proxy_counts_uploads_for_the_agent_of_a_ticket(node: Ru
         async with session.get(f"{url}/invite/secret/v1/player/world", headers={"Authorization": "Bearer eve"}):
             pass
         async with stalled_uploads(url, "eve", count=40, path="/invite/secret/v1/actions"):
-            await eventually(lambda: proxy._limits._agent_requests["agent eve"] == 40)
+            await eventually(lambda: sum(len(item.unproven) for item in proxy._limits.agents._agents.values()) == 40)
             headers = {"Authorization": "Bearer ada", "Content-Type": "application/cbor"}
             body = encode(Actions(tuple(large_batch("ada"))))
             async with session.post(f"{url}/invite/secret/v1/actions", data=body, headers=headers) as response:
