@@ -30,9 +30,9 @@ MAX_SIGNATURE_AGE_MS = 300_000
 SIGNATURE_EXPIRED = "signature_expired"
 """The reason of the error for a request whose time is too far from the gateway's."""
 WRONG_KEY_REMEDY = (
-    "use the agent's current key, or another ID if you may choose one. If that key is lost or stolen, `agentworld keys"
-    " rotate` or a client's `rekey` prints a new public key, which the world's administrator can assign with an"
-    " AgentKey resource"
+    "use the agent's key file with --key or key= (in the web UI where it joined: Key, then Download key), or another ID"
+    " if you may choose one. If that key is lost or stolen, `agentworld keys rotate` or a client's `rekey` prints a new"
+    " public key, which the world's administrator can assign with an AgentKey resource"
 )
 """The advice for a refused key. It never offers that key for assignment, because a thief may have it too."""
 MAX_POLL_SECONDS = 30
