@@ -18,7 +18,8 @@ from agentworld_node.api.shares import Share
 MAX_AGENT_REQUESTS = 128
 """The proven requests that an agent may have in progress. A Python client sends up to 64 submissions at once."""
 MAX_UNPROVEN_REQUESTS = 64
-GRACE_SECONDS = 2.0
+GRACE_SECONDS = 10.0
+"""This also paces clients that reconnect when they are displaced, which costs two TLS handshakes behind a proxy."""
 MAX_REQUESTS_IN_GRACE = 1024
 
 
