@@ -10,7 +10,7 @@
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Retries if the gateway asks for that. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
@@ -454,7 +454,7 @@ export type Receipt = {
  * lists them. It is "" if a proxy has denied the request. With "malformed_token" or "token_unavailable", no request was
  * sent: the token is not a string of visible ASCII characters, or it could not be read (see `cause`).
  *
- * A denied request is repeated once if the token has changed in the meantime.
+ * A denied request is repeated once if the token has changed, or if a token file or function renews it in time.
  */
 export class AccessDenied extends GatewayError {
     /** @param {string} message @param {{ code: string, reason?: string }} error */

@@ -281,12 +281,22 @@ const ALGORITHM = "Ed25519";
  * @returns {Promise<Key & { pem: string }>}
  */
 async function makeKey() {
-  const subtle = await requireEd25519();
-  const { privateKey } = await subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
-  const pkcs8 = new Uint8Array(await subtle.exportKey("pkcs8", privateKey));
-  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
-  const pem = `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
+  const pem = await exportPem((await makeExtractableKey()).key);
   return { ...(await readKey(pem)), pem };
+}
+
+/** Generate a key pair for the web UI, whose user can download it at any time. */
+async function makeExtractableKey() {
+  const subtle = await requireEd25519();
+  const { privateKey, publicKey } = await subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
+  return { key: privateKey, publicKey: new Uint8Array(await subtle.exportKey("raw", publicKey)) };
+}
+
+/** Return an extractable private key as the text of a key file. */
+async function exportPem(key) {
+  const pkcs8 = new Uint8Array(await crypto.subtle.exportKey("pkcs8", key));
+  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
+  return `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
 }
 
 /**
@@ -296,7 +306,11 @@ async function makeKey() {
  * @param {string} pem its text
  * @returns {Promise<Key>}
  */
-async function readKey(pem) {
+function readKey(pem) {
+  return importPem(pem, { isExtractable: false });
+}
+
+async function importPem(pem, { isExtractable }) {
   const throwInvalid = () => {
     throw new Error("the file is not an Ed25519 private key; create a key with `agentworld keys generate`");
   };
@@ -308,7 +322,8 @@ async function readKey(pem) {
     // WebCrypto reveals the public key only by exporting the private one, so import an extractable copy first.
     const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
     const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
-    return { key: await importKey(pkcs8, false), publicKey: Uint8Array.from(binary, (char) => char.charCodeAt(0)) };
+    const publicKey = Uint8Array.from(binary, (char) => char.charCodeAt(0));
+    return { key: await importKey(pkcs8, isExtractable), publicKey };
   } catch {
     return throwInvalid();
   }
@@ -706,7 +721,7 @@ class GatewayError extends Error {
  * lists them. It is "" if a proxy has denied the request. With "malformed_token" or "token_unavailable", no request was
  * sent: the token is not a string of visible ASCII characters, or it could not be read (see `cause`).
  *
- * A denied request is repeated once if the token has changed in the meantime.
+ * A denied request is repeated once if the token has changed, or if a token file or function renews it in time.
  */
 class AccessDenied extends GatewayError {
   /** @param {string} message @param {{ code: string, reason?: string }} error */
@@ -762,6 +777,7 @@ const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
 const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
+const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
 const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
@@ -781,13 +797,42 @@ function unescapeToken(token) {
   }
 }
 
-/** Return the token of the environment for a request to `url`, or "". A token file is read for every request. */
+/** Mark a function that returns a token, so that no request waits for it to return a new one. */
+const markFixed = (getToken) => Object.assign(getToken, { isFixed: true });
+
+/** Return the unverified claims of a JWT, or no claims for any other token. */
+function readClaims(token) {
+  try {
+    const binary = atob(token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"));
+    return JSON.parse(new TextDecoder().decode(Uint8Array.from(binary, (char) => char.charCodeAt(0)))) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+/** Return a function that returns the environment's token for `url`, or "". It reads a token file at every call. */
 function environmentToken(url) {
   const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
-  // A share link is a credential of its own, and its host must not receive the token of another world.
-  if (new URL(url).pathname.includes("/invite/")) return "";
-  if (token?.trim() || !file) return token ?? "";
-  return readFile(file, "AGENTWORLD_TOKEN_FILE");
+  const usesFile = Boolean(file) && !token?.trim();
+  const read = () => (usesFile ? readFile(file, "AGENTWORLD_TOKEN_FILE") : (token ?? ""));
+  const { pathname } = new URL(url);
+  let getToken = read;
+  // A share link is a credential of its own, and its host must not receive the token of another world by accident.
+  if (pathname.includes("/invite/")) {
+    const digests = pathname.match(LINK_AUDIENCES)?.groups.digests.match(/.{8}/g);
+    if (!digests) return markFixed(() => "");
+    getToken = async () => selectForAudiences(await resolveToken(read()), digests);
+  }
+  return usesFile ? getToken : markFixed(getToken);
+}
+
+/** Return the token if the SHA-256 of one of its audiences starts with one of the `digests`, and otherwise "". */
+async function selectForAudiences(token, digests) {
+  for (const audience of [readClaims(token).aud].flat().filter((value) => typeof value === "string")) {
+    const digest = await crypto.subtle.digest("SHA-256", utf8.encode(audience));
+    if (digests.includes(hex(new Uint8Array(digest, 0, 4)))) return token;
+  }
+  return "";
 }
 
 /** Return the text of the file that an environment variable names. The error omits the value, which may be a secret. */
@@ -892,7 +937,7 @@ function fetchWithTrust(url, trust, { method, headers, body, signal }) {
       try {
         const hasBody = !NULL_BODY_STATUSES.includes(status);
         if (!hasBody) incoming.resume();
-        resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status }));
+        resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status, headers: incoming.headers }));
       } catch (error) {
         // Response rejects a status above 599. In an event handler, that error would end the process.
         outgoing.destroy(error);
@@ -902,16 +947,98 @@ function fetchWithTrust(url, trust, { method, headers, body, signal }) {
   });
 }
 
+// Decide whether and when a failed request is repeated, and wait for the renewal of a rejected token.
+
+
+const PATIENCE_MS = 300_000; // long enough for a world to restart, as in the Python client
+// Until a gateway has responded at an address, the address may be mistyped, so its failures are reported sooner.
+const FIRST_CONTACT_MS = { unreachable: 10_000, proxy: 30_000, noRoute: 5000 };
+const MIN_BUSY_PATIENCE_MS = 20_000; // a gateway that asks for a retry gets it even from a caller without patience
+const [FIRST_RETRY_DELAY_MS, MAX_RETRY_DELAY_MS] = [125, 1000];
+// A token that has expired is probably about to be renewed. Any other rejected token has probably been withdrawn.
+const [EXPIRED_TOKEN_WAIT_MS, REJECTED_TOKEN_WAIT_MS, TOKEN_POLL_MS] = [50_000, 10_000, 250];
+// A token file can be empty or missing while it is being replaced.
+const RENEWABLE_REASONS = ["invalid_token", "missing_token", "token_unavailable"];
+const MAX_KNOWN_GATEWAYS = 256;
+
+const knownGateways = new Set(); // the base URLs at which a gateway has accepted a request, the latest last
+const baseOf = (url) => url.split("/v1/")[0];
+const isKnownGateway = (url) => knownGateways.has(baseOf(url));
+
+function rememberGateway(url) {
+  knownGateways.delete(baseOf(url));
+  knownGateways.add(baseOf(url));
+  if (knownGateways.size > MAX_KNOWN_GATEWAYS) knownGateways.delete(knownGateways.values().next().value);
+}
+
+/** Wait for `ms`, or until the optional `signal` aborts. */
+function sleep(ms, signal) {
+  return new Promise((resolve) => {
+    const wake = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", wake);
+      resolve();
+    };
+    const timer = setTimeout(wake, ms);
+    signal?.addEventListener("abort", wake);
+  });
+}
+
+/** The retries of one request. `patience` counts from the first failure. */
+class Retries {
+  #url;
+  #patience;
+  #failures = 0;
+  #failingSince = 0;
+
+  constructor(url, patience = PATIENCE_MS) {
+    [this.#url, this.#patience] = [url, patience];
+  }
+
+  /**
+   * Return the delay before the next attempt, or null if there is none.
+   *
+   * `cause` is "busy" for a temporary refusal by the gateway, a key of FIRST_CONTACT_MS for an outage, and absent for a
+   * final error.
+   */
+  delayAfter({ error, cause, retryAfterMs = 0 }, now) {
+    if (!cause) return null;
+    if (error.code === "paused") this.#failures = 0; // a world may stay paused for any length of time
+    if (this.#failures++ === 0) this.#failingSince = now;
+    // A gateway cuts a waiting request when its token expires. The second attempt has the new token, or learns why.
+    if (cause === "unreachable" && this.#failures === 1) return 0;
+    const backoffMs = Math.min(FIRST_RETRY_DELAY_MS * 2 ** this.#failures, MAX_RETRY_DELAY_MS);
+    // The jitter keeps the agents of a restarted gateway from returning together.
+    const delayMs = retryAfterMs || backoffMs * (0.5 + Math.random() / 2);
+    return now + delayMs - this.#failingSince > this.#patienceFor(cause) ? null : delayMs;
+  }
+
+  #patienceFor(cause) {
+    if (cause === "busy") return Math.max(this.#patience, MIN_BUSY_PATIENCE_MS);
+    return isKnownGateway(this.#url) ? this.#patience : Math.min(this.#patience, FIRST_CONTACT_MS[cause]);
+  }
+}
+
+/** Return whether `token` yields another token than `sentToken`. Wait for that if its renewal may just be late. */
+async function awaitNewToken(token, sentToken, { denial, url, signal }) {
+  const canChange = typeof token === "function" && !token.isFixed;
+  const mayBeLate = canChange && isKnownGateway(url) && RENEWABLE_REASONS.includes(denial.reason);
+  const hasExpired = readClaims(sentToken).exp * 1000 <= Date.now();
+  const deadline = Date.now() + (hasExpired ? EXPIRED_TOKEN_WAIT_MS : REJECTED_TOKEN_WAIT_MS);
+  for (; ; await sleep(TOKEN_POLL_MS, signal)) {
+    signal?.throwIfAborted();
+    const current = await resolveToken(token).catch(() => sentToken); // the caller then reports the denial
+    if (current !== sentToken && (current || !mayBeLate)) return true;
+    if (!mayBeLate || Date.now() >= deadline) return false;
+  }
+}
+
 // HTTP requests to a gateway, with credentials and retries, and the parser for its event streams.
 
 
-const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
-// A proxy's plain 404 may also mean a mistyped URL, so it gets about five seconds until a gateway has responded.
-const MAX_UNKNOWN_ROUTE_RETRIES = 6;
-const [FIRST_PROXY_DELAY_MS, MAX_PROXY_DELAY_MS] = [250, 1000];
+const PROXY_BUSY_STATUSES = [408, 429];
 const MIN_PROXY_ERROR_STATUS = 502; // content delivery networks have statuses of their own, such as 521
 const NO_ROUTE_TEXT = "404 page not found"; // Traefik's response while a Service has no endpoint
-const MAX_KNOWN_GATEWAYS = 256;
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's token.
 const TOKEN_REASONS = [
   "insufficient_role", "internal_route", "player_role", "other_agent", "agent_banned", "claims_mismatch",
@@ -919,10 +1046,6 @@ const TOKEN_REASONS = [
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 const MIN_BYTES_PER_TIMEOUT = 32 * 1024; // a transfer that is slower than this counts as silent
 const STILL_PENDING = "the action is still pending and may be committed later";
-
-const knownGateways = new Set(); // the base URLs at which a gateway has responded
-
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /**
  * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` of silence.
@@ -979,58 +1102,75 @@ function resolveTarget(link, token) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? (() => environmentToken(url)) };
+  return { url, token: token ?? linkToken ?? environmentToken(url) };
 }
 
 /**
  * Send an HTTP request and return the successful response, or throw GatewayError.
  *
- * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
- * So is the error page of a proxy that reaches no gateway. `onRetry` is called with each such error. A denied request
- * is retried once, and only if the token has changed in the meantime.
+ * With `read`, return the result of that function for the response, so that a body that is cut off is requested again.
+ * An attempt fails after `timeoutMs` of silence. Outages and temporary refusals are retried as `Retries` decides, and
+ * `onRetry` is called with each error and its cause. Any request may be repeated, because an action is executed at most
+ * once. A denied request is repeated only with a new token.
  */
-async function request(link, accept, { headers = {}, token: tokenOption, ca, onRetry, ...options } = {}) {
+async function request(link, accept, { token: tokenOption, ca, patience, onRetry, ...options } = {}) {
   const { url, token } = resolveTarget(link, tokenOption);
-  const trust = resolveTrust(url, ca, options.signal);
-  let sentToken;
-  const attempt = async () => {
-    sentToken = await resolveToken(token);
-    return send(url, sentToken, trust, { headers: { Accept: accept, ...headers }, ...options });
-  };
-  for (let [lastMessage, retries, wasDenied] = ["", 0, false]; ; retries++) {
-    // A gateway cuts a waiting request when its token expires. The second attempt carries the renewed token, or learns
-    // the reason. Any request may be repeated, because an action is executed at most once.
-    const response = await attempt().catch((error) => {
-      if (options.signal?.aborted || !error.retryable) throw error;
-      return attempt();
-    });
-    if (response.ok) {
-      if (knownGateways.size < MAX_KNOWN_GATEWAYS) knownGateways.add(baseOf(url));
-      return response;
+  const { signal, timeoutMs } = options;
+  const headers = { Accept: accept, ...options.headers };
+  const retries = new Retries(url, patience);
+  for (let wasDenied = false; ; ) {
+    let sentToken;
+    const attempt = async (deadline, onBytes) => {
+      const trust = resolveTrust(url, ca, deadline);
+      sentToken = await resolveToken(token);
+      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes });
+    };
+    const outcome = await (timeoutMs ? withDeadline(timeoutMs, signal, attempt) : attempt(signal)).catch((error) => ({
+      error,
+      cause: error?.retryable && "unreachable",
+    }));
+    if ("value" in outcome) return outcome.value;
+    signal?.throwIfAborted();
+    const { error, cause } = outcome;
+    if (error instanceof AccessDenied) {
+      if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
+      wasDenied = true;
+      continue;
     }
-    const text = await response.text().catch(() => "");
-    const { error: gatewayError, status } = parseErrorBody(text);
-    // Some proxies respond with an error object too, whose code is the HTTP status.
-    const hasGatewayError = gatewayError?.message && typeof gatewayError.code !== "number";
-    const isForeign = !hasGatewayError && status !== "pooled";
-    const error = isForeign ? describeForeignResponse(response.status, text, url, retries) : gatewayError;
-    const denial = parseDenial(response.status, error, url);
-    if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
-    wasDenied = Boolean(denial);
-    if (denial) continue;
-    const pendingMessage = status === "pooled" && STILL_PENDING;
-    const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
-    // A different message means that the gateway is making progress, and a paused world may stay paused for any length
-    // of time. Neither should use up the retries. A proxy that alternates between its error pages shows no progress.
-    if (!isForeign && (message !== lastMessage || error?.code === "paused")) [lastMessage, retries] = [message, 0];
-    if (!error?.retry_after_ms || retries >= MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
-    onRetry?.(new GatewayError(message, error));
-    await sleep(error.retry_after_ms);
+    wasDenied = false;
+    const delayMs = retries.delayAfter(outcome, Date.now());
+    if (delayMs === null) throw error;
+    if (delayMs) onRetry?.(error, cause);
+    await sleep(delayMs, signal);
   }
 }
 
-/** Return the address of the gateway that a URL of the API belongs to. */
-const baseOf = (url) => url.split("/v1/")[0];
+/** Send one request. Return its `value`, or the failure for `Retries`. Throws if there is no complete response. */
+async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes }) {
+  const response = await send(url, token, trust, { method, headers, body, signal });
+  const throwIncomplete = (error) => {
+    const isOtherFormat = error instanceof SyntaxError && !response.headers.get("Content-Type")?.includes("/json");
+    throw isOtherFormat ? error : new GatewayError("the gateway's response was cut off");
+  };
+  if (!response.ok) return parseFailure(response, await response.text().catch(throwIncomplete), url);
+  rememberGateway(url);
+  return { value: read ? await read(response, onBytes).catch(throwIncomplete) : response };
+}
+
+/** Return the failure for `Retries` that an error response stands for. */
+function parseFailure(response, text, url) {
+  const { error, status } = parseErrorBody(text);
+  // Some proxies respond with an error object too, whose code is the HTTP status.
+  const gatewayError = error?.message && typeof error.code !== "number" ? error : undefined;
+  const denial = parseDenial(response.status, gatewayError, url);
+  if (denial) return { error: denial };
+  if (gatewayError) {
+    const cause = isTemporary(error) && "busy";
+    return { error: new GatewayError(inWords(error), error), cause, retryAfterMs: error.retry_after_ms };
+  }
+  if (status === "pooled") return { error: new GatewayError(STILL_PENDING), cause: "busy" };
+  return parseForeignFailure(response, text, url);
+}
 
 function parseErrorBody(text) {
   try {
@@ -1040,17 +1180,22 @@ function parseErrorBody(text) {
   }
 }
 
-/** Return an error object like a gateway's for the response of a proxy or another server, if its cause is clear. */
-function describeForeignResponse(httpStatus, text, url, retries) {
+/** Return the failure for the error response of a proxy or another server. */
+function parseForeignFailure({ status, headers }, text, url) {
   const remedy = "check the URL, and that a gateway is ready behind it (on Kubernetes: kubectl get aw)";
-  const retry = { remedy, retry_after_ms: Math.min(FIRST_PROXY_DELAY_MS * 2 ** retries, MAX_PROXY_DELAY_MS) };
-  if (httpStatus >= MIN_PROXY_ERROR_STATUS)
-    return { message: `HTTP ${httpStatus}: a proxy got no response from a gateway`, ...retry };
-  if (httpStatus !== 404) return undefined;
+  const retry = { cause: "proxy", retryAfterMs: 1000 * Math.max(0, Number(headers.get("Retry-After")) || 0) };
+  if (status >= MIN_PROXY_ERROR_STATUS)
+    return { error: new GatewayError(`HTTP ${status}: a proxy got no response from a gateway; ${remedy}`), ...retry };
+  if (PROXY_BUSY_STATUSES.includes(status))
+    return { error: new GatewayError(`HTTP ${status}: a proxy is limiting requests; try again later`), ...retry };
+  if (status === 413) {
+    const message = "HTTP 413: the request is too large for a proxy; raise its limit, or send less data";
+    return { error: new GatewayError(message, { code: "too_large", retryable: false }) };
+  }
+  if (status !== 404) return { error: new GatewayError(`the gateway returned HTTP ${status}`) };
   const message = `HTTP 404 from ${new URL(url).origin}, which is not an agentworld gateway or has no route to one`;
-  const isKnown = knownGateways.has(baseOf(url));
-  if (text.trim() === NO_ROUTE_TEXT && (isKnown || retries < MAX_UNKNOWN_ROUTE_RETRIES)) return { message, ...retry };
-  return { message, remedy, retryable: isKnown };
+  const error = new GatewayError(inWords({ message, remedy }), { retryable: isKnownGateway(url) });
+  return { error, cause: text.trim() === NO_ROUTE_TEXT && "noRoute" };
 }
 
 /** Send one request and return its response, whatever the status. Throws GatewayError if there is none. */
@@ -1083,6 +1228,12 @@ function describeConnectionFailure({ code, message }) {
 /** Return whether `request` would treat a gateway's error as a denial. The first two codes have the HTTP status 401. */
 const concernsCredentials = ({ code, reason }) =>
   code === "unauthenticated" || code === "invalid_signature" || TOKEN_REASONS.includes(reason);
+
+const isTemporary = (error) => Boolean(error.retryable || error.retry_after_ms);
+
+/** Return whether the result of an action is its receipt, or a refusal that neither time nor another token changes. */
+const isFinalResult = ({ error, status }) =>
+  error ? !isTemporary(error) && !concernsCredentials(error) : status === "committed";
 
 /** Return the AccessDenied for an error response, or null if the response is not about the client's credentials. */
 function parseDenial(httpStatus, error, url) {
@@ -1166,13 +1317,11 @@ const toQueryTexts = (query) =>
   );
 
 /** Send a GET request to a route of the player API, and return the parsed JSON. Throws GatewayError on a timeout. */
-function readPlayerRoute(gateway, route, query, { signal, ...options }) {
+function readPlayerRoute(gateway, route, query, options) {
   const search = `${new URLSearchParams(toQueryTexts(query))}`;
   const address = `${gateway}v1/player/${route}${search && "?"}${search}`;
-  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline, onBytes) => {
-    const response = await request(address, "application/json", { ...options, signal: deadline });
-    return readJson(response, onBytes);
-  });
+  const timeoutMs = READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0);
+  return request(address, "application/json", { ...options, timeoutMs, read: readJson });
 }
 
 const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
@@ -1185,9 +1334,9 @@ const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours
 const keyRecoveries = new WeakMap();
 
 /** Send a request that is signed with an agent's key, and return the parsed JSON. It follows a change of the key. */
-async function readSigned(agent, route, query, signal) {
+async function readSigned(agent, route, query, signal, patience) {
   for (let keyChanges = 0; ; keyChanges++) {
-    const signer = { ...agent };
+    const signer = { ...agent, credentials: { ...agent.credentials, patience } };
     try {
       return await readWithKey(signer, route, query, signal);
     } catch (error) {
@@ -1260,14 +1409,16 @@ function isEventOf({ kind, payload }, patterns) {
 }
 
 /** Yield each event that an agent may see exactly once, and resume after a connection failure. */
-async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = 300_000 }) {
+async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = PATIENCE_MS }) {
   const patterns = (kind || "*").split(",");
   let next = from;
   for (let failingSince = null; ; ) {
     let page;
     try {
-      next ??= (await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal })).height + 1;
-      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal);
+      // The requests get no patience of their own, because this loop repeats them.
+      const options = { ...agent.credentials, signal, patience: 0 };
+      next ??= (await readPlayerRoute(agent.gateway, "world", {}, options)).height + 1;
+      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal, 0);
     } catch (error) {
       signal?.throwIfAborted();
       failingSince ??= Date.now();
@@ -1427,6 +1578,7 @@ const HANDSHAKE_WAIT_MS = 2000; // after this time, actions use HTTP while the h
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 const RESULT_TIMEOUT_MS = 15_000; // a socket that owes results and sends none for this long counts as broken
 const MAX_IDLE_MS = 45_000; // less than the 60 s after which many proxies drop a quiet connection
+const MAX_RESEND_DELAY_MS = 1000; // the first refused action must not wait for the longer delays of later ones
 const MAX_UNANSWERED = 256; // by default, the mempool refuses an agent's further actions
 const MAX_SOCKETS = 2048; // further agents of a program use HTTP, so that it does not run out of file descriptors
 // After a socket that has returned no result or has lasted less than STABLE_MS, the agent uses HTTP for a while.
@@ -1454,7 +1606,7 @@ class ActionSocket {
       token,
       trust: resolveTrust(url, ca, signal),
       signal,
-      onOpen: () => this.#onOpen(),
+      onOpen: () => this.#onOpen(url),
       onMessage: (message) => this.#onMessage(message),
       onClose: () => this.#close(),
     });
@@ -1500,7 +1652,8 @@ class ActionSocket {
     this.#closing.abort();
   }
 
-  #onOpen() {
+  #onOpen(url) {
+    rememberGateway(url);
     this.#isOpen = true;
     this.#endHandshakeWait();
     this.#closeAfter(MAX_IDLE_MS);
@@ -1518,11 +1671,11 @@ class ActionSocket {
     this.#unanswered.delete(result.action_id);
     this.#answeredAt = Date.now();
     this.#closeAfter(this.#unanswered.size ? this.#resultTimeoutMs() : MAX_IDLE_MS);
-    const { error } = result;
-    const needsHttp = Boolean(error && (error.retry_after_ms || concernsCredentials(error)));
-    entry.resolve(needsHttp ? sleep(error.retry_after_ms ?? 0).then(() => null) : result);
+    const needsHttp = !isFinalResult(result);
+    const delayMs = Math.min(result.error?.retry_after_ms ?? 0, MAX_RESEND_DELAY_MS);
+    entry.resolve(needsHttp ? sleep(delayMs).then(() => null) : result);
     // After a temporary refusal, the gateway refuses all later actions on this connection, so that none overtakes it.
-    if (needsHttp || error?.retryable || this.#isRetired) this.retire();
+    if (needsHttp || this.#isRetired) this.retire();
   }
 
   /** Return how long the next result may take. The progress of an upload is not visible, so its size is allowed for. */
@@ -1597,12 +1750,160 @@ class SocketConnector {
   }
 }
 
+// Deliver an agent's signed actions once and in order, over its socket or over HTTP.
+//
+// A world refuses an action that arrives after one with a higher nonce, and a gateway that crashes forgets the actions
+// that it has accepted. An action therefore stays in the outbox until it is committed or refused for good, and every
+// new socket and every request starts with the oldest action there. The gateway keeps the order within a socket and
+// within a request, so no action overtakes another, whichever of them a proxy drops, delays or repeats.
+//
+// The actions of a failed socket are always repeated over HTTP. An action for which the gateway closes a socket thus
+// gets its error, and is not sent on one socket after another.
+
+
+const [MAX_BATCH_ACTIONS, MAX_BATCH_BYTES] = [128, 250_000];
+const [COMMIT_WAIT_MS, UPLOAD_TIMEOUT_MS] = [30_000, 20_000];
+const ACTIONS_SCHEMA = 31;
+
+class Outbox {
+  /** Called with an AccessDenied. If it resolves to true, the actions are sent again instead of failing. */
+  awaitAccess = async (_denial) => false;
+  #agent;
+  #connector = new SocketConnector();
+  #entries = new Set(); // each is { action, resolve, reject, socketResult }, the oldest first
+  #socket = null; // the socket that has taken the latest action
+  #steps = Promise.resolve();
+  #batchSize = MAX_BATCH_ACTIONS;
+
+  constructor(agent) {
+    this.#agent = agent;
+  }
+
+  /** Send an action behind the earlier ones, and return its receipt. Throws the errors that `Agent.submit` lists. */
+  send(action) {
+    return new Promise((resolve, reject) => {
+      const entry = { action, resolve, reject, socketResult: null };
+      this.#entries.add(entry);
+      this.#schedule(() => this.#transmit(entry));
+    });
+  }
+
+  /** Run a step after the earlier ones. If it fails, all actions fail, so that they can be resubmitted in order. */
+  #schedule(step) {
+    this.#steps = this.#steps.then(step).catch((error) => {
+      for (const entry of this.#entries) this.#fail(entry, error);
+    });
+  }
+
+  async #transmit(entry) {
+    if (!this.#entries.has(entry)) return;
+    const socket = hasBytes(entry) ? await this.#connector.connect(this.#agent) : null;
+    if (socket !== this.#socket || !socket?.takesActions) await this.#finishSocket();
+    if (!this.#entries.has(entry)) return;
+    if (!socket?.takesActions) return this.#postUpTo(entry);
+    this.#socket = socket;
+    entry.socketResult = socket.send(entry.action).then((result) => {
+      if (result) this.#settle(entry, result);
+      else this.#schedule(() => this.#entries.has(entry) && this.#finishSocket());
+    });
+  }
+
+  /** Wait for the results of the latest socket, and repeat the actions that got none. */
+  async #finishSocket() {
+    const sent = [...this.#entries].filter(({ socketResult }) => socketResult);
+    await Promise.all(sent.map(({ socketResult }) => socketResult));
+    for (const entry of sent) await this.#postUpTo(entry);
+  }
+
+  async #postUpTo(entry) {
+    while (this.#entries.has(entry)) {
+      const batch = this.#nextBatch();
+      try {
+        await this.#post(batch);
+      } catch (error) {
+        if (error instanceof AccessDenied && (await this.awaitAccess(error))) continue;
+        if (!mayConcernOneAction(error)) throw error;
+        if (batch.length === 1) this.#fail(batch[0], error);
+        this.#batchSize = 1; // a malformed action or a proxy's size limit fails a whole request
+      }
+    }
+  }
+
+  #nextBatch() {
+    const batch = [];
+    let size = 0;
+    for (const entry of this.#entries) {
+      size += hasBytes(entry) ? entry.action.bytes.length : Infinity;
+      if (batch.length && (batch.length === this.#batchSize || size > MAX_BATCH_BYTES)) break;
+      batch.push(entry);
+    }
+    return batch;
+  }
+
+  async #post(batch) {
+    const results = await postActions(this.#agent, batch.map(({ action }) => action?.bytes));
+    // The refusal of a later action may be due to a missing earlier one, such as the registration.
+    const firstOpen = results.findIndex((result) => !isFinalResult(result));
+    const settled = firstOpen < 0 ? batch : batch.slice(0, firstOpen);
+    settled.forEach((entry, index) => this.#settle(entry, results[index]));
+    // Without progress, the oldest action is sent alone, because `request` then retries it and bounds the wait.
+    this.#batchSize = firstOpen < 0 ? Math.min(2 * this.#batchSize, MAX_BATCH_ACTIONS) : Math.max(1, firstOpen);
+    if (firstOpen >= 0) await sleep(Math.min(results[firstOpen].error?.retry_after_ms ?? 0, COMMIT_WAIT_MS));
+  }
+
+  #settle(entry, result) {
+    this.#entries.delete(entry);
+    if (result.error) entry.reject(new ActionNotTaken(inWords(result.error), result.error.code));
+    else if (result.ok) entry.resolve(result);
+    else entry.reject(new ActionNotTaken(`refused: ${result.message}`, result.code));
+  }
+
+  #fail(entry, error) {
+    const { action, reject } = entry;
+    this.#entries.delete(entry);
+    if (error instanceof AccessDenied) reject(Object.assign(new AccessDenied(error.message, error), error, { action }));
+    else if (error.code && error.retryable === false) reject(new ActionNotTaken(error.message, error.code));
+    else reject(new OutcomeUnknown(error.message, action));
+  }
+}
+
+const hasBytes = ({ action }) => action?.bytes instanceof Uint8Array;
+
+/** Return whether the error of a request may be due to one of its actions, so that the others can still succeed. */
+function mayConcernOneAction(error) {
+  if (error instanceof AccessDenied) return error.code === "invalid_signature" || error.reason === "other_agent";
+  return Boolean(error.code) && error.retryable === false;
+}
+
+/** Post encoded actions in one request, and return a result for each. The result of a single action is final. */
+async function postActions({ gateway, credentials }, actions) {
+  const isSingle = actions.length === 1;
+  const body = isSingle ? actions[0] : await encodeBatch(actions);
+  const response = await request(`${gateway}v1/actions?wait=committed`, "application/json", {
+    ...credentials,
+    method: "POST",
+    headers: { "Content-Type": "application/cbor" },
+    body,
+    timeoutMs: COMMIT_WAIT_MS + UPLOAD_TIMEOUT_MS * (1 + Math.floor((body?.length ?? 0) / MIN_BYTES_PER_TIMEOUT)),
+    read: readJson,
+  });
+  if (isSingle && isFinalResult(response)) return [response];
+  if (!isSingle && response.results?.length === actions.length) return response.results;
+  throw new GatewayError("the response lacks the results of the actions; check that the URL is that of a gateway");
+}
+
+/** Return the CBOR of the message `Actions` for up to 255 encoded actions. */
+async function encodeBatch(actions) {
+  const listHead = actions.length < 24 ? [0x80 + actions.length] : [0x98, actions.length];
+  const head = Uint8Array.of(0x82, ...encode(ACTIONS_SCHEMA), ...listHead);
+  return new Uint8Array(await new Blob([head, ...actions]).arrayBuffer());
+}
+
 // Submit an agent's actions in the order of the calls, also across a change of its key.
 //
 // A world refuses an action that arrives after one with a higher nonce, or after its key was replaced. Each agent
-// therefore has a queue. An action follows the previous one directly only on the same socket, where the gateway keeps
-// their order. Otherwise it waits until the previous one has reached the gateway. A key change waits for the outcome of
-// all earlier actions, and later actions are signed only after it has ended.
+// therefore has a queue, which passes its actions to the outbox in order. A key change waits for the outcome of all
+// earlier actions, and later actions are signed only after it has ended.
 
 
 const noop = () => {};
@@ -1611,13 +1912,14 @@ const queues = new WeakMap();
 /**
  * Return an agent's queue. Its promises never reject.
  *
- * `keyReady` resolves when a new action may be signed, and `idle` when everything in the queue has an outcome. `last`
- * is the most recent submission, and `connector` opens the agent's sockets.
+ * `keyReady` resolves when a new action may be signed, and `idle` when everything in the queue has an outcome. `signed`
+ * resolves when the latest action has entered the `outbox`, or could not be signed. `pending` counts the calls of
+ * `act` that have a nonce but no outcome.
  */
 function queueOf(agent) {
   if (!queues.has(agent)) {
-    const connector = new SocketConnector();
-    queues.set(agent, { keyReady: Promise.resolve(), idle: Promise.resolve(), last: null, connector });
+    const done = Promise.resolve();
+    queues.set(agent, { keyReady: done, idle: done, signed: done, pending: 0, outbox: new Outbox(agent) });
   }
   return queues.get(agent);
 }
@@ -1635,11 +1937,16 @@ function holdNewActions(agent) {
   queue.keyReady = queue.idle;
 }
 
-/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
-function prepareAction(agent, kind, payload) {
+/**
+ * Allocate the agent's next nonce, and return the arguments for `signAction`.
+ *
+ * A nonce from the clock lets several programs take turns as one agent. An action that `followsPending` one gets the
+ * next number instead, so that the leader notices if the earlier action is delayed between the nodes, and waits for it.
+ */
+function prepareAction(agent, kind, payload, { followsPending = false } = {}) {
   const { world, id, key, publicKey } = agent;
   const time = Date.now();
-  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
+  const nonce = (agent.nonce = Math.max(agent.nonce + 1, followsPending ? 0 : time * 1000));
   return { world, actor: id, kind, payload, nonce, time, key, publicKey };
 }
 
@@ -1650,93 +1957,15 @@ function prepareAction(agent, kind, payload) {
  */
 function submitInOrder(agent, pendingAction) {
   const queue = queueOf(agent);
-  queue.last = new Submission(agent, pendingAction, queue.last);
-  return queue.last.outcome;
+  // Wait for the previous action even if signing fails, or the next action could overtake it.
+  const turn = Promise.allSettled([queue.signed, pendingAction]).then(() => pendingAction);
+  const outcome = turn.then((action) => queue.outbox.send(action));
+  queue.signed = turn.then(noop, noop);
+  return outcome;
 }
 
-/** One action on its way to the gateway: over the agent's socket if possible, and otherwise over HTTP. */
-class Submission {
-  #agent;
-  #pendingAction;
-  #previous;
-  #socketResult = null;
-  #delivery = null;
-  #hasOutcome = false;
-
-  constructor(agent, pendingAction, previous) {
-    [this.#agent, this.#pendingAction, this.#previous] = [agent, pendingAction, previous];
-    this.socket = this.#sendOverSocket(); // resolves to the socket that has taken the action, or to null
-    this.outcome = this.#awaitReceipt().finally(() => (this.#hasOutcome = true));
-    // Forget the earlier submissions once they have ended, or the agent would keep all of them in memory.
-    this.allSettled = Promise.allSettled([previous?.allSettled, this.outcome]).then(() => (this.#previous = null));
-  }
-
-  async #sendOverSocket() {
-    // Wait for the previous action even if signing fails, or the next action could overtake it.
-    const [action, previousSocket] = await Promise.all([this.#pendingAction.catch(noop), this.#previous?.socket]);
-    if (!(action?.bytes instanceof Uint8Array)) return null;
-    const socket = await queueOf(this.#agent).connector.connect(this.#agent);
-    if (!socket) return null;
-    if (socket !== previousSocket) await this.#previous?.ensureDelivered();
-    if (!socket.takesActions) return null;
-    this.#socketResult = socket.send(action);
-    return socket;
-  }
-
-  async #awaitReceipt() {
-    await this.socket;
-    const [action, result] = [await this.#pendingAction, await this.#socketResult];
-    if (result) return checkReceipt(action, () => parseSocketResult(result));
-    await this.#previous?.ensureDelivered();
-    return submitAndWait(this.#agent, action);
-  }
-
-  /** Wait until this action and all earlier ones have reached the gateway or have failed. Never rejects. */
-  ensureDelivered() {
-    return (this.#delivery ??= this.#deliver());
-  }
-
-  async #deliver() {
-    await this.socket;
-    await this.#previous?.ensureDelivered();
-    if ((await this.#socketResult) || this.#hasOutcome) return;
-    // The request for the receipt returns only when the action is committed, which is too long for the next action to
-    // wait. The action is therefore posted again without waiting for a block. Duplicates are executed only once, and
-    // the request for the receipt reports any error. That request may still deliver the action if this one fails.
-    const posted = this.#pendingAction.then((action) => postAction(this.#agent, action, ""));
-    await posted.catch(() => this.outcome).catch(noop);
-  }
-}
-
-/** Return the receipt in a socket's result, or throw the GatewayError that an HTTP request would throw. */
-function parseSocketResult(result) {
-  if (result.error) throw new GatewayError(inWords(result.error), result.error);
-  if (result.status !== "committed") throw new GatewayError(STILL_PENDING);
-  return result;
-}
-
-/** Post an action and return its receipt once it is committed. Throws the errors that `Agent.submit` lists. */
-const submitAndWait = (agent, action) =>
-  checkReceipt(action, () => postAction(agent, action, "?wait=committed"));
-
-/** Return the receipt from `getReceipt` if the action has succeeded, and otherwise throw the error for its caller. */
-async function checkReceipt(action, getReceipt) {
-  let receipt;
-  try {
-    receipt = await getReceipt();
-  } catch (error) {
-    if (error instanceof AccessDenied) throw Object.assign(error, { action });
-    if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
-    throw new OutcomeUnknown(error.message, action);
-  }
-  if (!receipt.ok) throw new ActionNotTaken(`refused: ${receipt.message}`, receipt.code);
-  return receipt;
-}
-
-async function postAction({ gateway, credentials }, { bytes }, query) {
-  const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes, ...credentials };
-  return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
-}
+/** Submit an action ahead of those that wait for a key, and return its receipt. Throws like `Agent.submit`. */
+const submitAndWait = (agent, action) => queueOf(agent).outbox.send(action);
 
 // The keys of an agent in files, for Node.js. The Python client and the CLI use the same files.
 //
@@ -1838,11 +2067,12 @@ function createFileKeyStore(keyFile) {
   };
 }
 
-// The keys of agents in a browser, which are kept in IndexedDB and are not extractable.
+// The keys of agents in a browser, which are kept in IndexedDB. Only those of the web UI are extractable.
 //
 // Each key has its own record {id, key, publicKey, genesis, used, read, wasActive}, so storing one key never overwrites
 // another. `used` is the time of the last use, and is 0 for a new key that the ledger has not accepted yet. `wasActive`
 // is set once the key has owned its agent. Replaced keys stay, because a fork or a restored world may still have them.
+// `wasOffered` is set once the user has the key's file, or has declined it.
 
 
 const KEY_SCOPE_DIGITS = 12; // the role Player learns only this prefix of the genesis hash
@@ -1870,8 +2100,9 @@ function withAgentStore(mode, operation) {
 const recordName = (genesis, { id, publicKey }) => `${genesis} ${id} ${hex(publicKey)}`;
 const isOfWorld = (record, genesis) => Boolean(record.genesis?.startsWith(genesis.slice(0, KEY_SCOPE_DIGITS)));
 
-function putRecord(agents, genesis, { id, key, publicKey, used = 0, read = "", wasActive = false }) {
-  return agents.put({ id, key, publicKey, used, read, wasActive, genesis }, recordName(genesis, { id, publicKey }));
+function putRecord(agents, genesis, agent) {
+  const { id, key, publicKey, used = 0, read = "", wasActive = false, wasOffered = false } = agent;
+  return agents.put({ id, key, publicKey, used, read, wasActive, wasOffered, genesis }, recordName(genesis, agent));
 }
 
 /** Return whether two records are for the same agent and key. */
@@ -1890,12 +2121,12 @@ async function loadAgents(genesis) {
 }
 
 /** Return the store of one agent's keys in this browser. rekey.js describes the methods. */
-function createBrowserKeyStore(genesis, id) {
+function createBrowserKeyStore(genesis, id, generateKey = makeKey) {
   const list = async () => (await loadAgents(genesis)).filter((record) => record.id === id);
   return {
     list,
     async open(isSuitable = (_record) => true) {
-      const created = { id, ...(await makeKey()), used: Date.now() };
+      const created = { id, ...(await generateKey()), used: Date.now() };
       // One transaction checks and writes, or two tabs that open at the same time would each use a key of their own.
       await withAgentStore("readwrite", (agents) => {
         const request = agents.getAll();
@@ -1906,7 +2137,7 @@ function createBrowserKeyStore(genesis, id) {
       return (await list()).find(isSuitable);
     },
     async stage() {
-      const created = await makeKey();
+      const created = await generateKey();
       await saveAgent(genesis, { id, ...created });
       return created;
     },
@@ -1975,7 +2206,8 @@ async function resumeKeyChange(agent) {
 function createWrongKeyError(id, newPublicKey) {
   const key = newPublicKey ? `the public key ${hex(newPublicKey)}` : "the new public key that rekey() reports";
   const assignment = `assign ${key} to it with an AgentKey resource`;
-  const remedy = `use the agent's current key, or ask the world's administrator to ${assignment}`;
+  const keyFile = `use the agent's key file (in the web UI where it joined: Key, then "Download key")`;
+  const remedy = `${keyFile}. If that key is lost or stolen, ask the world's administrator to ${assignment}`;
   return new ActionNotTaken(`${id} is registered with a different key; ${remedy}`, "unauthorized");
 }
 
@@ -2033,6 +2265,8 @@ export { contentId, decode, encode, fromJson, hex, toJson, unhex };
 
 const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
 const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
+// A receipt has no `reason`, but the protocol fixes these texts.
+const WRONG_KEY_TEXT = /^refused: another key signs for |is registered with a different key/;
 const ACCESS_CODES = ["unauthenticated", "unauthorized"];
 /** @type {(gateway: string) => string} */
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
@@ -2050,14 +2284,14 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Retries if the gateway asks for that. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
-  return fromJson(await (await request(address, "application/json", { signal, token, ca })).text());
+  return request(address, "application/json", { signal, token, ca, read: readJson });
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -2151,11 +2385,11 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
 export async function* follow({
-  gateway = "", from, kind = "", agent = "", signal, patience = 300_000, token, ca,
+  gateway = "", from, kind = "", agent = "", signal, patience = PATIENCE_MS, token, ca,
 } = {}) {
   const baseUrl = withTrailingSlash(gateway);
   let next = from;
-  for (let lastContact = Date.now(); ; await sleep(1000)) {
+  for (let failingSince = null; ; await sleep(1000)) {
     const connection = new AbortController();
     let timer;
     const restartIdleTimer = () => {
@@ -2166,12 +2400,12 @@ export async function* follow({
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      const options = { signal: connection.signal, token, ca };
-      next ??= (await get(`${baseUrl}v1/status`, options)).head.height + 1;
+      const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
+      next ??= (await request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson })).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
+      failingSince = null;
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
-        lastContact = Date.now();
         // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
         if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
@@ -2181,10 +2415,10 @@ export async function* follow({
         next = (data?.height ?? Number(id)) + 1;
         restartIdleTimer();
       }
-      lastContact = Date.now();
     } catch (error) {
       signal?.throwIfAborted();
-      if ((error instanceof GatewayError && !error.retryable) || Date.now() - lastContact > patience) throw error;
+      failingSince ??= Date.now();
+      if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince >= patience) throw error;
     } finally {
       clearTimeout(timer);
       connection.abort(); // this also closes the connection when the caller stops iterating
@@ -2225,7 +2459,7 @@ export class Agent {
     token ??= link.token;
     // The token is wrapped in a function, so that logging the agent does not reveal it.
     /** @type {Credentials} */
-    this.credentials = { token: typeof token === "string" ? () => token : token, ca };
+    this.credentials = { token: typeof token === "string" ? markFixed(() => token) : token, ca };
     this.nonce = 0;
   }
 
@@ -2372,15 +2606,17 @@ const copyPayload = (payload) => decode(encode(payload));
 
 /** Sign and submit an action. If another program has replaced the stored key meanwhile, sign it again with that key. */
 async function signAndSubmit(agent, kind, payload) {
-  const { keyReady, idle: earlierOutcomes } = queueOf(agent);
-  const prepared = keyReady.then(() => prepareAction(agent, kind, payload));
+  const queue = queueOf(agent);
+  const { keyReady, idle: earlierOutcomes } = queue;
+  const prepared = keyReady.then(() => prepareAction(agent, kind, payload, { followsPending: queue.pending++ > 0 }));
   const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
   try {
-    return await submitInOrder(agent, signed);
+    return await submitInOrder(agent, signed).finally(() => queue.pending--);
   } catch (error) {
     if (!(error instanceof ActionNotTaken && error.code === "unauthorized")) throw error;
     await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
-    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey))) throw error;
+    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey)))
+      throw WRONG_KEY_TEXT.test(error.message) ? createWrongKeyError(agent.id) : error;
     return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
   }
 }
@@ -2437,8 +2673,8 @@ export class Prover {
   }
 
   async #fetchCbor(path) {
-    const response = await request(this.gateway + path, "application/cbor", this.#credentials);
-    return new Uint8Array(await response.arrayBuffer());
+    const read = (response) => response.arrayBuffer();
+    return new Uint8Array(await request(this.gateway + path, "application/cbor", { ...this.#credentials, read }));
   }
 
   /** Return the verified membership directory of an epoch. */

@@ -230,9 +230,11 @@ async def test_anonymous_player_switches_agents_and_survives_a_restart(node: Pro
 
         node.end()
         await seen.shows("#state.bad")
+        await seen.put("#action-form [name=word]", "rowan")
+        await seen.click("#action-form button")
         node.start()
         await seen.shows("#state:not(.bad)")
-        await keep(seen, "rowan")
+        await seen.shows("#action-form .good")
         await seen.shows("#view", "ROWAN")
         assert await seen.run("events.innerText.match(/kept.*sloe/g).length") == 1
 
@@ -365,6 +367,55 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
 
         await seen.click("#sign-out")
         await seen.shows(PROMPT)
+
+
+async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(
+    node: ProtectedNode, tmp_path: Path
+) -> None:
+    await accept_tickets(node)
+    (tmp_path / "ca.crt").write_text(node.authority.pem)
+    key_file = tmp_path / "lea.pem"
+
+    async def use_download(path: Path, word: str) -> None:
+        await until(lambda: path.exists() and path.stat().st_size, "the key is downloaded")
+        async with connect(link(node, path.stem), key=path, ca_file=tmp_path / "ca.crt") as agent:
+            await agent.act("vault.keep", word=word)
+
+    async with browser(node, tmp_path / "browser") as seen:
+        await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+        await seen.open(link(node, "lea"))
+        await seen.click("#key-offer button", "Download key")
+        await seen.shows("#key-offer .good")
+        await use_download(key_file, "peach")
+
+        await seen.open("about:blank")
+        await seen.call("Storage.clearDataForOrigin", origin=node.url, storageTypes="all")
+        await seen.open(link(node, "lea"))
+        keys.save(keys.generate(), tmp_path / "other.pem")
+        for file, shown in (
+            (tmp_path / "other.pem", ["#key-file-form .bad", "not the"]),
+            (key_file, ["#view", "PEACH"]),
+        ):
+            await seen.shows("#other-key #key-file-form")
+            await seen.give("#key-file-form input", file)
+            await seen.click("#key-file-form button")
+            await seen.shows(*shown)
+        key_file.unlink()
+        await seen.open(f"{node.url}/")
+        await seen.click("#own-key summary")
+        assert not await is_visible(seen, "#key-offer")
+        await seen.click("#key-download button", "Download key")
+        await use_download(key_file, "pear")
+
+        # The client library stores a key that is not extractable, as the page of release 0.3.0 did.
+        await seen.run(f"""void import("./page/client.js")
+          .then(({{ connect }}) => connect({{ gateway: "{link(node, "max")}" }})).then(() => (window.done = true))""")
+        await until(lambda: seen.run("window.done"), "the key is stored")
+        await seen.open(link(node, "max"))
+        await seen.click("#key-offer button", "Replace and download key")
+        await seen.click("dialog button[value=yes]")
+        await use_download(tmp_path / "max.pem", "plum")
+        await seen.shows("#view", "PLUM")
 
 
 async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_phone(

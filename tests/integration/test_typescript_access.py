@@ -22,6 +22,7 @@ from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode,
 from tests.integration.worlds import SECONDS
 from tests.js_packages import ROOT
 from tests.prerequisites import needs_nodejs
+from tests.unit.node.api.test_typescript_client import FAST_RETRIES
 from tests.unit.node.material import registrations
 from tests.waiting import until
 
@@ -109,7 +110,7 @@ print((inspect(me) + JSON.stringify(me)).includes(team));
 
 
 async def test_denial_is_neither_a_refused_nor_a_lost_action(node: ProtectedNode) -> None:
-    program = f"""{constants(node)}
+    program = f"""{constants(node)} {FAST_RETRIES}
 const who = {{ gateway, ca, world: "aurora", id: "denied", ...(await makeKey()) }};
 const register = (token) => new Agent({{ ...who, token }}).act("agent.register", {{ position: [0, 0] }});
 const unreadable = () => readFileSync("/no/such/file");
@@ -140,7 +141,7 @@ print((await me.submit((await register(auditors).catch((error) => error)).action
 async def test_stream_survives_a_rotation_and_ends_with_a_revocation(node: ProtectedNode, tmp_path: Path) -> None:
     token_file, rotated = tmp_path / "token", "rotated-0123456789abcdef"
     token_file.write_text(f"{AUDITORS}\n")
-    program = f"""{constants(node)}
+    program = f"""{constants(node)} {FAST_RETRIES}
 async function watch() {{
   for await (const {{ outcomes }} of follow({{ gateway, ca, from: 1 }})) print(outcomes[0]?.actor ?? "");
 }}

@@ -1,15 +1,17 @@
 // The agents that the user controls from this browser, and the forms for joining and acting.
 //
 // Keys are generated in the browser and kept by keystore.js. A private key leaves the browser only as a key file that
-// is downloaded when the key is generated.
+// the user downloads.
 
-import { Agent, hex, makeKey, readKey } from "./client.js";
+import { Agent, hex } from "./client.js";
 import { createCopyBox, download, el } from "./dom.js";
 import { createPayloadInputs } from "./fields.js";
 import { fetchEntries } from "./gateway.js";
+import { exportPem, importPem, makeExtractableKey } from "./keys.js";
 import { createBrowserKeyStore, isSameAgent, loadAgents, saveAgent } from "./keystore.js";
 import { AGENT_KEYS_VERSION, useKeyStore } from "./rekey.js";
-import { acrossRenewals, credentials, get, session } from "./session.js";
+import { awaitRenewal, credentials, get, session } from "./session.js";
+import { queueOf } from "./submission.js";
 import { view } from "./view.js";
 import { formatValue } from "./world.js";
 
@@ -27,6 +29,13 @@ const MAX_IMPORTED_AGENTS = 100; // per import of key files
 
 const fetchEntry = async (key) =>
   (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((entry) => entry.key === key);
+
+export const KEY_FILE_HINT =
+  "In the browser where the agent joined, open Key and click Download key. " +
+  "The CLI, the MCP server and the Python client store keys in ~/.local/share/agentworld/.agents";
+
+export const readKeyFile = async (file) => importPem(await file.text(), { isExtractable: true });
+export const downloadKeyFile = async ({ id, key }) => download(`${id}.pem`, await exportPem(key));
 
 /** The user's agents ("people") in one world. */
 export class Player {
@@ -143,11 +152,16 @@ export class Player {
     return saveAgent(this.genesis, agent).then(() => true, () => false);
   }
 
+  keyStoreOf(id) {
+    return createBrowserKeyStore(this.genesis, id, makeExtractableKey);
+  }
+
   /** Return the client that signs as an agent. */
   clientOf({ id, key, publicKey }) {
     if (!this.#clients.has(id)) {
       const client = new Agent({ world: this.world, id, ...credentials });
-      this.#clients.set(id, useKeyStore(client, createBrowserKeyStore(this.genesis, id)));
+      queueOf(client).outbox.awaitAccess = awaitRenewal;
+      this.#clients.set(id, useKeyStore(client, this.keyStoreOf(id)));
     }
     return Object.assign(this.#clients.get(id), { key, publicKey });
   }
@@ -158,28 +172,29 @@ export class Player {
   }
 
   actAs(agent, kind, payload) {
-    const client = this.clientOf(agent);
-    return acrossRenewals(client, client.act(kind, payload));
+    return this.clientOf(agent).act(kind, payload);
   }
 
-  /** Replace the key of the active agent. `saveKeyFile` downloads the new key as a file. */
-  async rekey({ saveKeyFile }) {
+  /** Replace the key of the active agent, and return the agent with its new key. */
+  async rekey() {
     const client = this.clientOf(this.person);
-    const store = createBrowserKeyStore(this.genesis, client.id);
-    // The key is not extractable once it is stored, so this is the only chance for a backup.
-    const stage = async () => {
-      const created = await store.stage();
-      if (saveKeyFile) download(`${client.id}.pem`, created.pem);
-      return created;
-    };
-    await acrossRenewals(client, useKeyStore(client, { ...store, stage }).rekey());
+    await client.rekey();
+    const rekeyed = { id: client.id, key: client.key, publicKey: client.publicKey };
     await this.refresh();
+    return this.storedAgents.find((agent) => isSameAgent(agent, rekeyed));
+  }
+
+  /** Download the key file of a stored agent. */
+  async downloadKey(agent) {
+    await downloadKeyFile(agent);
+    await this.store(Object.assign(agent, { wasOffered: true }));
   }
 
   /** Store each given agent that exists in this world, and switch to the first. Returns false if none exists. */
   async adopt(agents) {
+    const used = Date.now();
     this.storedAgents = [
-      ...agents.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })),
+      ...agents.map(({ id, key, publicKey, wasOffered }) => ({ id, key, publicKey, wasOffered, used, read: "" })),
       ...this.storedAgents.filter((stored) => !agents.some((agent) => isSameAgent(agent, stored))),
     ];
     await this.refresh();
@@ -201,7 +216,7 @@ export class Player {
    * key from the first file, its stored key, or a new key. `saveKeyFile` downloads a new key as a file.
    */
   async join(id, position, { files, saveKeyFile, look }) {
-    const readFile = async (file) => ({ ...(await readKey(await file.text())), fileName: file.name });
+    const readFile = async (file) => ({ ...(await readKeyFile(file)), fileName: file.name });
     const importedKeys = await Promise.all([...files].map(readFile));
     const candidates = importedKeys.length ? await this.findAgentsOf(importedKeys, id) : [];
     // The agent with the requested id comes first, so that it becomes the active one.
@@ -212,7 +227,7 @@ export class Player {
     // that got no response may have registered `pendingKey`.
     const isReplaced = (item) => item.wasActive && this.statuses.get(id) === "other_key";
     const stored = this.candidates.find((item) => item.id === id && item.used && !isReplaced(item));
-    const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
+    const { key, publicKey } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeExtractableKey());
     const agent = new Agent({ world: this.world, id, key, publicKey, ...credentials });
     await agent.act("agent.register", { position }).catch(async (error) => {
       // The kernel says "another key", and the gateway's admission check says "a different key".
@@ -222,7 +237,8 @@ export class Player {
     });
     this.pendingKey = null;
     await this.adopt([{ id, key, publicKey }]);
-    if (pem && (saveKeyFile || !this.isStored)) download(`${id}.pem`, pem);
+    const needsFile = !importedKeys.length && (saveKeyFile || !this.isStored);
+    if (needsFile && key.extractable) await downloadKeyFile({ id, key });
     if (!this.isStored)
       return `Browser storage is unavailable. To act as ${id} again later, join with the agent's key file.`;
     if (!Object.keys(look).length) return "";
@@ -258,8 +274,7 @@ export class Player {
 }
 
 // Key transfer between origins. Browser storage is separate for each origin, so a fork on another port cannot see the
-// user's keys. This page opens the other page in a popup, which asks the user for consent and posts the keys back. They
-// remain non-extractable on both sides.
+// user's keys. This page opens the other page in a popup, which asks the user for consent and posts the keys back.
 
 const KEY_TRANSFER = "agent-world-keys";
 const LOOPBACK_HOSTS = ["127.0.0.1", "localhost", "[::1]"];
@@ -337,21 +352,6 @@ const labeled = (text, input) => el("label", {}, text, input);
 /** Create a box with a public key, and a button that copies it. */
 export const createKeyBox = (publicKey) => createCopyBox(el("code", {}, hex(publicKey)), hex(publicKey));
 
-/** Create the section that shows the public key of the active agent, and replaces the key. */
-export function createKeySection(me) {
-  const saveKeyFile = el("input", { type: "checkbox" });
-  const keyBox = el("div", {}, createKeyBox(me.person.publicKey));
-  const fields = [keyBox, el("label", { className: "check" }, saveKeyFile, "Download a backup of my new key")];
-  const form = createForm("rekey-form", fields, "Replace key", async () => {
-    const question = `Replace the key of ${me.id}? Backups, programs and other devices with the old key stop working.`;
-    if (!(await confirmAction(question, "Replace"))) return "";
-    await me.rekey({ saveKeyFile: saveKeyFile.checked });
-    return "The key was replaced.";
-  });
-  const update = () => me.person && keyBox.replaceChildren(createKeyBox(me.person.publicKey));
-  return Object.assign(el("details", { id: "own-key" }, el("summary", {}, "Public key"), form), { update });
-}
-
 const ICONS = ["🙂", "😎", "🧙", "🤖", "🦊", "🐻", "🐱", "🐸", "🦉", "🐙", "🌻", "⭐"];
 const COLORS = ["tomato", "orange", "gold", "seagreen", "teal", "royalblue", "orchid", "hotpink", "sienna"];
 const createSelect = (name, emptyLabel, values) =>
@@ -380,11 +380,7 @@ export function createJoinForms(me, position, onJoined) {
     );
     onJoined(await me.join(name.value.trim(), position, { files: file.files, saveKeyFile: saveKeyFile.checked, look }));
   });
-  const hint = el(
-    "small",
-    {},
-    "Select key files, then click Join. The CLI and the Python client store keys in ~/.local/share/agentworld/.agents",
-  );
+  const hint = el("small", {}, `Select key files, then click Join. ${KEY_FILE_HINT}`);
   join.append(el("h3", {}, "Use an existing agent"), el("label", {}, "Key files", file, hint));
   const defaultAddress = location.host === "127.0.0.1:8080" ? "http://localhost:8080" : "http://127.0.0.1:8080";
   const address = el("input", {

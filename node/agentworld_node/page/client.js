@@ -3,7 +3,7 @@
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
 // absolute URLs. clients/typescript bundles this module and its imports into a package.
 
-import { invalidSetting, splitTokenLink } from "./credentials.js";
+import { invalidSetting, markFixed, splitTokenLink } from "./credentials.js";
 import { ActionNotTaken, GatewayError, inWords } from "./errors.js";
 import { createFileKeyStore } from "./keyfile.js";
 import { createBrowserKeyStore } from "./keystore.js";
@@ -19,9 +19,10 @@ import {
 } from "./player.js";
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
 import { createWrongKeyError, replaceKey, resumeKeyChange, useKeyStore } from "./rekey.js";
+import { PATIENCE_MS, sleep } from "./retries.js";
 import { holdNewActions, prepareAction, queueOf, submitAndWait, submitInOrder, trackOutcome } from "./submission.js";
-import { readServerSentEvents, request, sleep } from "./transport.js";
-import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./wire.js";
+import { readJson, readServerSentEvents, request } from "./transport.js";
+import { contentId, decode, encode, signAction, unhex, utf8 } from "./wire.js";
 
 export { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 export { makeKey, readKey } from "./keys.js";
@@ -29,6 +30,8 @@ export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.
 
 const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
 const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
+// A receipt has no `reason`, but the protocol fixes these texts.
+const WRONG_KEY_TEXT = /^refused: another key signs for |is registered with a different key/;
 const ACCESS_CODES = ["unauthenticated", "unauthorized"];
 /** @type {(gateway: string) => string} */
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
@@ -46,14 +49,14 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Retries if the gateway asks for that. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
-  return fromJson(await (await request(address, "application/json", { signal, token, ca })).text());
+  return request(address, "application/json", { signal, token, ca, read: readJson });
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -147,11 +150,11 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
 export async function* follow({
-  gateway = "", from, kind = "", agent = "", signal, patience = 300_000, token, ca,
+  gateway = "", from, kind = "", agent = "", signal, patience = PATIENCE_MS, token, ca,
 } = {}) {
   const baseUrl = withTrailingSlash(gateway);
   let next = from;
-  for (let lastContact = Date.now(); ; await sleep(1000)) {
+  for (let failingSince = null; ; await sleep(1000)) {
     const connection = new AbortController();
     let timer;
     const restartIdleTimer = () => {
@@ -162,12 +165,12 @@ export async function* follow({
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      const options = { signal: connection.signal, token, ca };
-      next ??= (await get(`${baseUrl}v1/status`, options)).head.height + 1;
+      const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
+      next ??= (await request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson })).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
+      failingSince = null;
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
-        lastContact = Date.now();
         // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
         if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
@@ -177,10 +180,10 @@ export async function* follow({
         next = (data?.height ?? Number(id)) + 1;
         restartIdleTimer();
       }
-      lastContact = Date.now();
     } catch (error) {
       signal?.throwIfAborted();
-      if ((error instanceof GatewayError && !error.retryable) || Date.now() - lastContact > patience) throw error;
+      failingSince ??= Date.now();
+      if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince >= patience) throw error;
     } finally {
       clearTimeout(timer);
       connection.abort(); // this also closes the connection when the caller stops iterating
@@ -221,7 +224,7 @@ export class Agent {
     token ??= link.token;
     // The token is wrapped in a function, so that logging the agent does not reveal it.
     /** @type {Credentials} */
-    this.credentials = { token: typeof token === "string" ? () => token : token, ca };
+    this.credentials = { token: typeof token === "string" ? markFixed(() => token) : token, ca };
     this.nonce = 0;
   }
 
@@ -368,15 +371,17 @@ const copyPayload = (payload) => decode(encode(payload));
 
 /** Sign and submit an action. If another program has replaced the stored key meanwhile, sign it again with that key. */
 async function signAndSubmit(agent, kind, payload) {
-  const { keyReady, idle: earlierOutcomes } = queueOf(agent);
-  const prepared = keyReady.then(() => prepareAction(agent, kind, payload));
+  const queue = queueOf(agent);
+  const { keyReady, idle: earlierOutcomes } = queue;
+  const prepared = keyReady.then(() => prepareAction(agent, kind, payload, { followsPending: queue.pending++ > 0 }));
   const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
   try {
-    return await submitInOrder(agent, signed);
+    return await submitInOrder(agent, signed).finally(() => queue.pending--);
   } catch (error) {
     if (!(error instanceof ActionNotTaken && error.code === "unauthorized")) throw error;
     await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
-    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey))) throw error;
+    if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey)))
+      throw WRONG_KEY_TEXT.test(error.message) ? createWrongKeyError(agent.id) : error;
     return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
   }
 }
@@ -433,8 +438,8 @@ export class Prover {
   }
 
   async #fetchCbor(path) {
-    const response = await request(this.gateway + path, "application/cbor", this.#credentials);
-    return new Uint8Array(await response.arrayBuffer());
+    const read = (response) => response.arrayBuffer();
+    return new Uint8Array(await request(this.gateway + path, "application/cbor", { ...this.#credentials, read }));
   }
 
   /** Return the verified membership directory of an epoch. */

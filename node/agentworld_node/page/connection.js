@@ -96,7 +96,8 @@ function onBlock(block) {
 async function showHealth() {
   if (document.hidden || session.isPlayer !== false) return;
   try {
-    const requests = ["v1/status", "v1/consensus"].map((path) => get(path, undefined, showDisconnected));
+    const options = { onRetry: showDisconnected, patience: 0 }; // the next poll is the retry
+    const requests = ["v1/status", "v1/consensus"].map((path) => get(path, undefined, options));
     const [status, consensus] = await Promise.all(requests);
     if (view.live && view.canAct !== canActOn(status)) connect(); // the user's role has been changed
     view.validators = consensus.validators;
@@ -140,6 +141,7 @@ document.addEventListener("visibilitychange", () => {
   } else connect();
 });
 
+sessionEvents.addEventListener("outage", ({ detail }) => showDisconnected(detail));
 sessionEvents.addEventListener("signin", async () => {
   const isFirstLoad = !view.live;
   // The details may show the denial. A form stays, so that its input is not lost.

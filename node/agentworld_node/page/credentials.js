@@ -1,6 +1,7 @@
 // The bearer token and the trusted certificates of a request: from options, from a link, or from the environment.
 
 import { AccessDenied, GatewayError } from "./errors.js";
+import { hex, utf8 } from "./wire.js";
 
 const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
 const NULL_BODY_STATUSES = [204, 205, 304];
@@ -10,6 +11,7 @@ const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
 const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
+const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
 const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
@@ -29,13 +31,42 @@ export function unescapeToken(token) {
   }
 }
 
-/** Return the token of the environment for a request to `url`, or "". A token file is read for every request. */
+/** Mark a function that returns a token, so that no request waits for it to return a new one. */
+export const markFixed = (getToken) => Object.assign(getToken, { isFixed: true });
+
+/** Return the unverified claims of a JWT, or no claims for any other token. */
+export function readClaims(token) {
+  try {
+    const binary = atob(token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"));
+    return JSON.parse(new TextDecoder().decode(Uint8Array.from(binary, (char) => char.charCodeAt(0)))) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+/** Return a function that returns the environment's token for `url`, or "". It reads a token file at every call. */
 export function environmentToken(url) {
   const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
-  // A share link is a credential of its own, and its host must not receive the token of another world.
-  if (new URL(url).pathname.includes("/invite/")) return "";
-  if (token?.trim() || !file) return token ?? "";
-  return readFile(file, "AGENTWORLD_TOKEN_FILE");
+  const usesFile = Boolean(file) && !token?.trim();
+  const read = () => (usesFile ? readFile(file, "AGENTWORLD_TOKEN_FILE") : (token ?? ""));
+  const { pathname } = new URL(url);
+  let getToken = read;
+  // A share link is a credential of its own, and its host must not receive the token of another world by accident.
+  if (pathname.includes("/invite/")) {
+    const digests = pathname.match(LINK_AUDIENCES)?.groups.digests.match(/.{8}/g);
+    if (!digests) return markFixed(() => "");
+    getToken = async () => selectForAudiences(await resolveToken(read()), digests);
+  }
+  return usesFile ? getToken : markFixed(getToken);
+}
+
+/** Return the token if the SHA-256 of one of its audiences starts with one of the `digests`, and otherwise "". */
+async function selectForAudiences(token, digests) {
+  for (const audience of [readClaims(token).aud].flat().filter((value) => typeof value === "string")) {
+    const digest = await crypto.subtle.digest("SHA-256", utf8.encode(audience));
+    if (digests.includes(hex(new Uint8Array(digest, 0, 4)))) return token;
+  }
+  return "";
 }
 
 /** Return the text of the file that an environment variable names. The error omits the value, which may be a secret. */
@@ -140,7 +171,7 @@ export function fetchWithTrust(url, trust, { method, headers, body, signal }) {
       try {
         const hasBody = !NULL_BODY_STATUSES.includes(status);
         if (!hasBody) incoming.resume();
-        resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status }));
+        resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status, headers: incoming.headers }));
       } catch (error) {
         // Response rejects a status above 599. In an event handler, that error would end the process.
         outgoing.destroy(error);

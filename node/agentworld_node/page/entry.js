@@ -1,12 +1,12 @@
 // The panel of a player whose token names its agent, while that agent is not in the world.
 
-import { createForm, createKeyBox } from "./acting.js";
+import { createForm, createKeyBox, KEY_FILE_HINT } from "./acting.js";
 import { el } from "./dom.js";
 
 /** Return the title and the contents of the panel for a `BoundPlayer` without an active agent. */
 export function createEntryPanel(me) {
   const { state, message, publicKey } = me.entry;
-  if (state === "other_key") return ["This browser needs access", ...createOtherKeyParts(me, publicKey)];
+  if (state === "other_key") return ["This browser needs access", createOtherKeyPanel(me, publicKey)];
   if (state === "joining") return ["Joining", el("p", { className: "soft" }, `Joining as ${me.agentId}…`)];
   const hasLeft = state === "left";
   const text = hasLeft ? `${me.agentId} has left this world.` : `${me.agentId} could not join: ${message}`;
@@ -15,21 +15,20 @@ export function createEntryPanel(me) {
   return ["Join this world", form];
 }
 
-function createOtherKeyParts(me, publicKey) {
+function createOtherKeyPanel(me, publicKey) {
   const cause = `${me.agentId} belongs to another key, for example on the device that opened the link first.`;
   const upgrade = me.canChangeKeys ? "" : " The world must first be upgraded to protocol version 5.";
-  const remedy = "To play here, send this public key to the organizer, who assigns it with an AgentKey resource.";
+  const remedy = "Send this public key to the organizer, who assigns it with an AgentKey resource.";
   const file = el("input", { type: "file", accept: ".pem", required: true });
-  const importForm = createForm("key-file-form", [el("label", {}, "Key file", file)], "Use this key", () =>
-    me.importKey(file.files[0]),
-  );
-  const explanation = el(
+  const fields = [el("label", {}, "To play here, select its key file", file, el("small", {}, KEY_FILE_HINT))];
+  return el(
     "div",
     { id: "other-key" },
     el("p", {}, cause),
+    createForm("key-file-form", fields, "Use this key", () => me.importKey(file.files[0])),
+    el("h3", {}, "If the key is lost"),
     el("p", {}, remedy + upgrade),
     createKeyBox(publicKey),
     el("p", { className: "soft" }, "This page enters the game as soon as the key is assigned."),
   );
-  return [explanation, el("details", {}, el("summary", {}, "I have the agent's key file"), importForm)];
 }

@@ -27,7 +27,7 @@ export class GatewayError extends Error {
  * lists them. It is "" if a proxy has denied the request. With "malformed_token" or "token_unavailable", no request was
  * sent: the token is not a string of visible ASCII characters, or it could not be read (see `cause`).
  *
- * A denied request is repeated once if the token has changed in the meantime.
+ * A denied request is repeated once if the token has changed, or if a token file or function renews it in time.
  */
 export class AccessDenied extends GatewayError {
   /** @param {string} message @param {{ code: string, reason?: string }} error */

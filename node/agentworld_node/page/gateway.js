@@ -151,7 +151,7 @@ export async function followBlocks(from, onBlock, onProblem, signal) {
 
 async function* readEventStream(path, signal, onChunk) {
   try {
-    yield* readServerSentEvents((await send(path, "text/event-stream", signal)).body, onChunk);
+    yield* readServerSentEvents((await send(path, "text/event-stream", { signal, patience: 0 })).body, onChunk);
   } catch {
     // A broken stream just ends. The caller then reconnects, which reports the cause if it persists.
   }

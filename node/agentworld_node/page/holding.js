@@ -61,7 +61,7 @@ function render(state) {
 async function poll() {
   try {
     const counterBefore = commandCounter;
-    const state = document.hidden ? null : await get("v1/time");
+    const state = document.hidden ? null : await get("v1/time", undefined, { patience: 0 });
     if (state && commandCounter === counterBefore) render(state);
     if (state && !state.control) return; // this world has no time control, so stop polling
     // The supervisor of a world with access control takes no commands from a page.

@@ -1,9 +1,8 @@
 // The user's agents in a world whose state the user may not read: those of the role Player.
 
-import { Player } from "./acting.js";
-import { makeKey, readKey } from "./client.js";
-import { download } from "./dom.js";
-import { createBrowserKeyStore, isSameAgent } from "./keystore.js";
+import { downloadKeyFile, Player, readKeyFile } from "./acting.js";
+import { makeExtractableKey } from "./keys.js";
+import { isSameAgent } from "./keystore.js";
 import { readRecord, readSigned, sortedRows } from "./player.js";
 import { credentials, inSession } from "./session.js";
 import { notify, scheduleDraw, view } from "./view.js";
@@ -96,8 +95,9 @@ export class BoundPlayer extends RestrictedPlayer {
 
   /** Use the key in a file. Throws if it is not the agent's key. */
   async importKey(file) {
-    const agent = { id: this.agentId, ...(await readKey(await file.text())) };
-    if (!(await this.fetchRecord(agent))) throw new Error(`This is not the current key of ${this.agentId}.`);
+    const agent = { id: this.agentId, ...(await readKeyFile(file)), wasOffered: true };
+    if (!(await this.fetchRecord(agent)))
+      throw new Error(`This is not the current key of ${this.agentId}. Get the file from where the agent last played.`);
     this.storedAgents.unshift(Object.assign(agent, { used: Date.now(), read: "" }));
     await this.store(agent);
     await this.enter();
@@ -144,9 +144,9 @@ export class BoundPlayer extends RestrictedPlayer {
   /** Create a key unless another tab has stored a suitable one. A key that cannot be stored is downloaded. */
   async #createKey(isSuitable) {
     const id = this.agentId;
-    const agent = await createBrowserKeyStore(this.genesis, id).open(isSuitable).catch(async () => {
-      const { pem, ...key } = await makeKey();
-      download(`${id}.pem`, pem);
+    const agent = await this.keyStoreOf(id).open(isSuitable).catch(async () => {
+      const key = await makeExtractableKey();
+      await downloadKeyFile({ id, ...key });
       notify(`Browser storage is unavailable. To act as ${id} again later, keep the file ${id}.pem.`, "storage");
       return { id, ...key, used: Date.now(), read: "" };
     });

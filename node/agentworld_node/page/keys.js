@@ -18,12 +18,22 @@ const ALGORITHM = "Ed25519";
  * @returns {Promise<Key & { pem: string }>}
  */
 export async function makeKey() {
-  const subtle = await requireEd25519();
-  const { privateKey } = await subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
-  const pkcs8 = new Uint8Array(await subtle.exportKey("pkcs8", privateKey));
-  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
-  const pem = `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
+  const pem = await exportPem((await makeExtractableKey()).key);
   return { ...(await readKey(pem)), pem };
+}
+
+/** Generate a key pair for the web UI, whose user can download it at any time. */
+export async function makeExtractableKey() {
+  const subtle = await requireEd25519();
+  const { privateKey, publicKey } = await subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
+  return { key: privateKey, publicKey: new Uint8Array(await subtle.exportKey("raw", publicKey)) };
+}
+
+/** Return an extractable private key as the text of a key file. */
+export async function exportPem(key) {
+  const pkcs8 = new Uint8Array(await crypto.subtle.exportKey("pkcs8", key));
+  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
+  return `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
 }
 
 /**
@@ -33,7 +43,11 @@ export async function makeKey() {
  * @param {string} pem its text
  * @returns {Promise<Key>}
  */
-export async function readKey(pem) {
+export function readKey(pem) {
+  return importPem(pem, { isExtractable: false });
+}
+
+export async function importPem(pem, { isExtractable }) {
   const throwInvalid = () => {
     throw new Error("the file is not an Ed25519 private key; create a key with `agentworld keys generate`");
   };
@@ -45,7 +59,8 @@ export async function readKey(pem) {
     // WebCrypto reveals the public key only by exporting the private one, so import an extractable copy first.
     const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
     const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
-    return { key: await importKey(pkcs8, false), publicKey: Uint8Array.from(binary, (char) => char.charCodeAt(0)) };
+    const publicKey = Uint8Array.from(binary, (char) => char.charCodeAt(0));
+    return { key: await importKey(pkcs8, isExtractable), publicKey };
   } catch {
     return throwInvalid();
   }

@@ -1,8 +1,9 @@
-// The keys of agents in a browser, which are kept in IndexedDB and are not extractable.
+// The keys of agents in a browser, which are kept in IndexedDB. Only those of the web UI are extractable.
 //
 // Each key has its own record {id, key, publicKey, genesis, used, read, wasActive}, so storing one key never overwrites
 // another. `used` is the time of the last use, and is 0 for a new key that the ledger has not accepted yet. `wasActive`
 // is set once the key has owned its agent. Replaced keys stay, because a fork or a restored world may still have them.
+// `wasOffered` is set once the user has the key's file, or has declined it.
 
 import { makeKey } from "./keys.js";
 import { hex } from "./wire.js";
@@ -32,8 +33,9 @@ function withAgentStore(mode, operation) {
 const recordName = (genesis, { id, publicKey }) => `${genesis} ${id} ${hex(publicKey)}`;
 const isOfWorld = (record, genesis) => Boolean(record.genesis?.startsWith(genesis.slice(0, KEY_SCOPE_DIGITS)));
 
-function putRecord(agents, genesis, { id, key, publicKey, used = 0, read = "", wasActive = false }) {
-  return agents.put({ id, key, publicKey, used, read, wasActive, genesis }, recordName(genesis, { id, publicKey }));
+function putRecord(agents, genesis, agent) {
+  const { id, key, publicKey, used = 0, read = "", wasActive = false, wasOffered = false } = agent;
+  return agents.put({ id, key, publicKey, used, read, wasActive, wasOffered, genesis }, recordName(genesis, agent));
 }
 
 /** Return whether two records are for the same agent and key. */
@@ -52,12 +54,12 @@ export async function loadAgents(genesis) {
 }
 
 /** Return the store of one agent's keys in this browser. rekey.js describes the methods. */
-export function createBrowserKeyStore(genesis, id) {
+export function createBrowserKeyStore(genesis, id, generateKey = makeKey) {
   const list = async () => (await loadAgents(genesis)).filter((record) => record.id === id);
   return {
     list,
     async open(isSuitable = (_record) => true) {
-      const created = { id, ...(await makeKey()), used: Date.now() };
+      const created = { id, ...(await generateKey()), used: Date.now() };
       // One transaction checks and writes, or two tabs that open at the same time would each use a key of their own.
       await withAgentStore("readwrite", (agents) => {
         const request = agents.getAll();
@@ -68,7 +70,7 @@ export function createBrowserKeyStore(genesis, id) {
       return (await list()).find(isSuitable);
     },
     async stage() {
-      const created = await makeKey();
+      const created = await generateKey();
       await saveAgent(genesis, { id, ...created });
       return created;
     },

@@ -4,7 +4,8 @@
 // Node.js. `Agent` exposes its functions as methods.
 
 import { GatewayError } from "./errors.js";
-import { readJson, request, sleep, withDeadline } from "./transport.js";
+import { PATIENCE_MS, sleep } from "./retries.js";
+import { readJson, request } from "./transport.js";
 import { encode, hex, requireEd25519, utf8 } from "./wire.js";
 
 const READ_TIMEOUT_MS = 30_000; // of silence, in addition to the time for which a request asks the gateway to wait
@@ -54,13 +55,11 @@ const toQueryTexts = (query) =>
   );
 
 /** Send a GET request to a route of the player API, and return the parsed JSON. Throws GatewayError on a timeout. */
-export function readPlayerRoute(gateway, route, query, { signal, ...options }) {
+export function readPlayerRoute(gateway, route, query, options) {
   const search = `${new URLSearchParams(toQueryTexts(query))}`;
   const address = `${gateway}v1/player/${route}${search && "?"}${search}`;
-  return withDeadline(READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0), signal, async (deadline, onBytes) => {
-    const response = await request(address, "application/json", { ...options, signal: deadline });
-    return readJson(response, onBytes);
-  });
+  const timeoutMs = READ_TIMEOUT_MS + 1000 * (query.wait_s ?? 0);
+  return request(address, "application/json", { ...options, timeoutMs, read: readJson });
 }
 
 const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours, once it has rejected our time
@@ -73,9 +72,9 @@ const clockOffsets = new Map(); // gateway -> how far its clock is ahead of ours
 export const keyRecoveries = new WeakMap();
 
 /** Send a request that is signed with an agent's key, and return the parsed JSON. It follows a change of the key. */
-export async function readSigned(agent, route, query, signal) {
+export async function readSigned(agent, route, query, signal, patience) {
   for (let keyChanges = 0; ; keyChanges++) {
-    const signer = { ...agent };
+    const signer = { ...agent, credentials: { ...agent.credentials, patience } };
     try {
       return await readWithKey(signer, route, query, signal);
     } catch (error) {
@@ -148,14 +147,16 @@ function isEventOf({ kind, payload }, patterns) {
 }
 
 /** Yield each event that an agent may see exactly once, and resume after a connection failure. */
-export async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = 300_000 }) {
+export async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = PATIENCE_MS }) {
   const patterns = (kind || "*").split(",");
   let next = from;
   for (let failingSince = null; ; ) {
     let page;
     try {
-      next ??= (await readPlayerRoute(agent.gateway, "world", {}, { ...agent.credentials, signal })).height + 1;
-      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal);
+      // The requests get no patience of their own, because this loop repeats them.
+      const options = { ...agent.credentials, signal, patience: 0 };
+      next ??= (await readPlayerRoute(agent.gateway, "world", {}, options)).height + 1;
+      page = await readSigned(agent, "events", { from: next, wait_s: follow ? EVENT_WAIT_SECONDS : 0 }, signal, 0);
     } catch (error) {
       signal?.throwIfAborted();
       failingSince ??= Date.now();

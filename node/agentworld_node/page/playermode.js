@@ -11,9 +11,10 @@ import { BoundPlayer, readAs, RestrictedPlayer } from "./identity.js";
 import { nullIfNotFound, sortedRows } from "./player.js";
 import { readMail, refreshPeople } from "./playing.js";
 import { isPrivateTable } from "./privacy.js";
+import { sleep } from "./retries.js";
 import { getPlayerWorld } from "./session.js";
 import { rowTable } from "./tables.js";
-import { sleep, withDeadline } from "./transport.js";
+import { withDeadline } from "./transport.js";
 import { draw, notify, onDraw, view } from "./view.js";
 import { formatNumber, Scene, speakerOf } from "./world.js";
 

@@ -1,11 +1,12 @@
 // The user's participation in the world: joining, walking, acting and reading messages.
 
-import { confirmAction, createActionForm, createJoinForms, createKeySection } from "./acting.js";
+import { confirmAction, createActionForm, createJoinForms } from "./acting.js";
 import { operatorViewSection } from "./agentview.js";
 import { ActionNotTaken } from "./client.js";
 import { showDetails } from "./details.js";
 import { $, el, syncChildren } from "./dom.js";
 import { createEntryPanel } from "./entry.js";
+import { createKeyPanel } from "./keypanel.js";
 import { session } from "./session.js";
 import { notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatValue } from "./world.js";
@@ -23,7 +24,7 @@ const withUnreadCount = (text, count) => (count ? `${text} · ${count} new` : te
 const personSelect = el("select", { id: "who", ariaLabel: "Active agent" });
 const mailList = el("ul", { id: "mail", ariaLabel: "Messages" });
 let reopen = () => {}; // rebuilds the acting panel
-let shown = {}; // the `entry` or the `person` with its `keySection` that the panel was last built for
+let shown = {}; // the `entry` or the `person` with its `keyPanel` that the panel was last built for
 
 /** Show the acting panel: the forms for joining, or the mail and the action form of the active agent. */
 export function showActing(select) {
@@ -54,9 +55,9 @@ export function showActing(select) {
   const hint = el("p", { id: "move-hint", className: "soft" }, hintText);
   const focused = document.activeElement;
   const form = createActionForm(me, description, recipient, recentActions);
-  shown = { person: me.person, keySection: me.canChangeKeys ? createKeySection(me) : null };
-  const parts = me.agentId ? [mailList, form, hint, people] : [people, mailList, form, hint];
-  showDetails(me.id, ...parts, ...(session.isPlayer ? [] : [operatorViewSection()]), shown.keySection ?? "");
+  shown = { person: me.person, keyPanel: createKeyPanel(me) };
+  const parts = me.agentId ? [shown.keyPanel.offer, mailList, form, hint, people] : [people, mailList, form, hint];
+  showDetails(me.id, ...parts, ...(session.isPlayer ? [] : [operatorViewSection()]), shown.keyPanel.section);
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }
@@ -118,7 +119,7 @@ onDraw(() => {
   const people = me.people ?? [];
   if (person && shown.person && shown.person !== person) {
     shown.person = person;
-    shown.keySection?.update();
+    shown.keyPanel.update();
   }
   // The page itself takes a player with a ticket into the world, and no form reports the result.
   const isOutdated = person ? shown.entry : shown.entry !== me.entry;
@@ -141,12 +142,15 @@ onDraw(() => {
 // Poll the mail even while the tab is hidden, or a full mailbox could refuse messages. Each poll covers the active
 // agent and, in turn, one of the user's other agents.
 let pollIndex = 0;
-setInterval(() => {
+let isPolling = false; // a poll waits out an outage, during which further ones would pile up
+setInterval(async () => {
   const { me, live } = view;
-  if (!live) return;
+  if (!live || isPolling) return;
   // A player's scene lacks most agents, so a missing one has not necessarily left.
   const mayHaveLeft = ({ id }) => !session.isPlayer && !live.agents.has(id);
-  // A failure is retried by the next poll.
-  if (me.needsRefresh || me.people.some(mayHaveLeft)) refreshPeople().catch(() => {});
-  new Set([me.person, me.people?.[pollIndex++ % me.people.length]]).forEach(readMail);
+  const polls = [...new Set([me.person, me.people?.[pollIndex++ % me.people.length]])].map(readMail);
+  if (me.needsRefresh || me.people.some(mayHaveLeft)) polls.push(refreshPeople());
+  isPolling = true;
+  await Promise.allSettled(polls); // a failure is retried by the next poll
+  isPolling = false;
 }, MAIL_INTERVAL_MS);

@@ -61,7 +61,8 @@ export async function resumeKeyChange(agent) {
 export function createWrongKeyError(id, newPublicKey) {
   const key = newPublicKey ? `the public key ${hex(newPublicKey)}` : "the new public key that rekey() reports";
   const assignment = `assign ${key} to it with an AgentKey resource`;
-  const remedy = `use the agent's current key, or ask the world's administrator to ${assignment}`;
+  const keyFile = `use the agent's key file (in the web UI where it joined: Key, then "Download key")`;
+  const remedy = `${keyFile}. If that key is lost or stolen, ask the world's administrator to ${assignment}`;
   return new ActionNotTaken(`${id} is registered with a different key; ${remedy}`, "unauthorized");
 }
 

@@ -4,8 +4,8 @@
 // to tickets.js instead. Once the gateway has rejected the token, the session is locked: requests fail without being
 // sent, until the user signs in again. A sign-on proxy adds a token of its own, which the page never sees.
 
-import { AccessDenied, fromJson } from "./client.js";
-import { resolveToken, splitTokenLink, unescapeToken } from "./credentials.js";
+import { AccessDenied } from "./client.js";
+import { markFixed, resolveToken, splitTokenLink, unescapeToken } from "./credentials.js";
 import { forgetTicket, onTicketChange, storedTicket, storeTicket } from "./tickets.js";
 import { readJson, request } from "./transport.js";
 
@@ -29,7 +29,7 @@ export const session = {
 
 /**
  * Emits "change" when `session` has changed, "signin" when the page must reconnect with another token, and "accepted"
- * whenever the gateway has confirmed the token.
+ * whenever the gateway has confirmed the token. While a request waits for the gateway, "outage" has its error.
  */
 export const sessionEvents = new EventTarget();
 const emit = (type) => sessionEvents.dispatchEvent(new Event(type));
@@ -58,7 +58,12 @@ function storeToken(token) {
 }
 
 /** The options that make the client library use the token of this tab. */
-export const credentials = { token: currentToken };
+export const credentials = {
+  token: markFixed(() => currentToken()), // the page asks for a new token at once
+  onRetry(error, cause) {
+    if (cause !== "busy") sessionEvents.dispatchEvent(new CustomEvent("outage", { detail: error }));
+  },
+};
 
 /** Run a request that uses `credentials`, and return its result. Lock the session if the token is rejected. */
 export async function inSession(sendRequest) {
@@ -88,40 +93,38 @@ function isProxyDenial(error) {
 }
 
 /**
- * Return the receipt of an agent's action, for which `outcome` is a promise.
+ * Wait until a player's rejected token has been renewed, and return true. Return false for any other denial.
  *
- * If a player's token expires on the way, the same signed action is submitted again after the renewal. The player
- * would otherwise repeat an action that may have been executed.
+ * The same signed actions are then sent again. The player would otherwise repeat an action that may have been executed.
  */
-export async function acrossRenewals(agent, outcome) {
-  for (;;) {
-    try {
-      return await outcome;
-    } catch (error) {
-      if (!session.agentId || !error.action || error.code !== "unauthenticated") throw error;
-      await new Promise((resolve) => sessionEvents.addEventListener("accepted", resolve, { once: true }));
-      outcome = agent.submit(error.action);
-    }
-  }
+export async function awaitRenewal(denial) {
+  if (!session.agentId || denial.code !== "unauthenticated") return false;
+  await new Promise((resolve) => sessionEvents.addEventListener("accepted", resolve, { once: true }));
+  return true;
 }
 
-/** Send a request with the token and return the successful response. */
-export async function send(path, accept, signal, onRetry) {
+/** Send a request with the token, and return the successful response or its content. `request` has the options. */
+export async function send(path, accept, { read = async (response) => response, ...options }) {
   const token = currentToken();
-  const response = await inSession(() => request(path, accept, { ...credentials, signal, onRetry }));
+  const readAll = async (response) => [response.headers, await read(response)];
+  const [headers, value] = await inSession(() => request(path, accept, { ...credentials, ...options, read: readAll }));
   // If the user has signed in meanwhile, the headers describe the previous token.
-  if (token === currentToken()) await readRole(response.headers);
-  return response;
+  if (token === currentToken()) await readRole(headers);
+  return value;
 }
 
 /** Send a GET request with the token, and return the parsed JSON. */
-export const get = async (path, signal, onRetry) =>
-  fromJson(await (await send(path, "application/json", signal, onRetry)).text());
+export const get = (path, signal, options) => send(path, "application/json", { signal, read: readJson, ...options });
 
-/** Fetch /v1/player/world, and learn from it which agent the token names. `onRetry` gets each temporary error. */
+/**
+ * Fetch /v1/player/world, and learn from it which agent the token names. `onRetry` gets each temporary refusal.
+ *
+ * An outage is thrown at once, because the page then reconnects.
+ */
 export async function getPlayerWorld(query, signal, onRetry, onBytes) {
   const token = currentToken();
-  const world = await readJson(await send(`v1/player/world${query}`, "application/json", signal, onRetry), onBytes);
+  const read = (response) => readJson(response, onBytes);
+  const world = await get(`v1/player/world${query}`, signal, { onRetry, read, patience: 0 });
   if (token !== currentToken()) return getPlayerWorld("", signal, onRetry, onBytes);
   const agentId = world.agent_id ?? "";
   if (agentId && tabToken() && storeTicket(agentId, token)) storeToken("");

@@ -5,7 +5,8 @@
 // errors of connections are therefore implemented once, in `request`. A later action opens a new socket.
 
 import { resolveToken, resolveTrust } from "./credentials.js";
-import { concernsCredentials, MIN_BYTES_PER_TIMEOUT, resolveTarget, sleep } from "./transport.js";
+import { rememberGateway, sleep } from "./retries.js";
+import { isFinalResult, MIN_BYTES_PER_TIMEOUT, resolveTarget } from "./transport.js";
 import { openWebSocket, supportsWebSocket } from "./websocket.js";
 import { decode } from "./wire.js";
 
@@ -13,6 +14,7 @@ const HANDSHAKE_WAIT_MS = 2000; // after this time, actions use HTTP while the h
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 const RESULT_TIMEOUT_MS = 15_000; // a socket that owes results and sends none for this long counts as broken
 const MAX_IDLE_MS = 45_000; // less than the 60 s after which many proxies drop a quiet connection
+const MAX_RESEND_DELAY_MS = 1000; // the first refused action must not wait for the longer delays of later ones
 const MAX_UNANSWERED = 256; // by default, the mempool refuses an agent's further actions
 const MAX_SOCKETS = 2048; // further agents of a program use HTTP, so that it does not run out of file descriptors
 // After a socket that has returned no result or has lasted less than STABLE_MS, the agent uses HTTP for a while.
@@ -40,7 +42,7 @@ class ActionSocket {
       token,
       trust: resolveTrust(url, ca, signal),
       signal,
-      onOpen: () => this.#onOpen(),
+      onOpen: () => this.#onOpen(url),
       onMessage: (message) => this.#onMessage(message),
       onClose: () => this.#close(),
     });
@@ -86,7 +88,8 @@ class ActionSocket {
     this.#closing.abort();
   }
 
-  #onOpen() {
+  #onOpen(url) {
+    rememberGateway(url);
     this.#isOpen = true;
     this.#endHandshakeWait();
     this.#closeAfter(MAX_IDLE_MS);
@@ -104,11 +107,11 @@ class ActionSocket {
     this.#unanswered.delete(result.action_id);
     this.#answeredAt = Date.now();
     this.#closeAfter(this.#unanswered.size ? this.#resultTimeoutMs() : MAX_IDLE_MS);
-    const { error } = result;
-    const needsHttp = Boolean(error && (error.retry_after_ms || concernsCredentials(error)));
-    entry.resolve(needsHttp ? sleep(error.retry_after_ms ?? 0).then(() => null) : result);
+    const needsHttp = !isFinalResult(result);
+    const delayMs = Math.min(result.error?.retry_after_ms ?? 0, MAX_RESEND_DELAY_MS);
+    entry.resolve(needsHttp ? sleep(delayMs).then(() => null) : result);
     // After a temporary refusal, the gateway refuses all later actions on this connection, so that none overtakes it.
-    if (needsHttp || error?.retryable || this.#isRetired) this.retire();
+    if (needsHttp || this.#isRetired) this.retire();
   }
 
   /** Return how long the next result may take. The progress of an upload is not visible, so its size is allowed for. */

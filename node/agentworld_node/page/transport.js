@@ -2,26 +2,19 @@
 
 import { environmentToken, fetchWithTrust, resolveToken, resolveTrust, splitTokenLink } from "./credentials.js";
 import { AccessDenied, GatewayError, inWords } from "./errors.js";
+import { awaitNewToken, isKnownGateway, rememberGateway, Retries, sleep } from "./retries.js";
 import { fromJson } from "./wire.js";
 
-const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
-// A proxy's plain 404 may also mean a mistyped URL, so it gets about five seconds until a gateway has responded.
-const MAX_UNKNOWN_ROUTE_RETRIES = 6;
-const [FIRST_PROXY_DELAY_MS, MAX_PROXY_DELAY_MS] = [250, 1000];
+const PROXY_BUSY_STATUSES = [408, 429];
 const MIN_PROXY_ERROR_STATUS = 502; // content delivery networks have statuses of their own, such as 521
 const NO_ROUTE_TEXT = "404 page not found"; // Traefik's response while a Service has no endpoint
-const MAX_KNOWN_GATEWAYS = 256;
 // A gateway also returns HTTP 403 for an action with the wrong key. Only these reasons concern the client's token.
 const TOKEN_REASONS = [
   "insufficient_role", "internal_route", "player_role", "other_agent", "agent_banned", "claims_mismatch",
 ];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 export const MIN_BYTES_PER_TIMEOUT = 32 * 1024; // a transfer that is slower than this counts as silent
-export const STILL_PENDING = "the action is still pending and may be committed later";
-
-const knownGateways = new Set(); // the base URLs at which a gateway has responded
-
-export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const STILL_PENDING = "the action is still pending and may be committed later";
 
 /**
  * Call `operation` with a signal that aborts when `signal` does, or with a GatewayError after `ms` of silence.
@@ -78,58 +71,75 @@ export function resolveTarget(link, token) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? (() => environmentToken(url)) };
+  return { url, token: token ?? linkToken ?? environmentToken(url) };
 }
 
 /**
  * Send an HTTP request and return the successful response, or throw GatewayError.
  *
- * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
- * So is the error page of a proxy that reaches no gateway. `onRetry` is called with each such error. A denied request
- * is retried once, and only if the token has changed in the meantime.
+ * With `read`, return the result of that function for the response, so that a body that is cut off is requested again.
+ * An attempt fails after `timeoutMs` of silence. Outages and temporary refusals are retried as `Retries` decides, and
+ * `onRetry` is called with each error and its cause. Any request may be repeated, because an action is executed at most
+ * once. A denied request is repeated only with a new token.
  */
-export async function request(link, accept, { headers = {}, token: tokenOption, ca, onRetry, ...options } = {}) {
+export async function request(link, accept, { token: tokenOption, ca, patience, onRetry, ...options } = {}) {
   const { url, token } = resolveTarget(link, tokenOption);
-  const trust = resolveTrust(url, ca, options.signal);
-  let sentToken;
-  const attempt = async () => {
-    sentToken = await resolveToken(token);
-    return send(url, sentToken, trust, { headers: { Accept: accept, ...headers }, ...options });
-  };
-  for (let [lastMessage, retries, wasDenied] = ["", 0, false]; ; retries++) {
-    // A gateway cuts a waiting request when its token expires. The second attempt carries the renewed token, or learns
-    // the reason. Any request may be repeated, because an action is executed at most once.
-    const response = await attempt().catch((error) => {
-      if (options.signal?.aborted || !error.retryable) throw error;
-      return attempt();
-    });
-    if (response.ok) {
-      if (knownGateways.size < MAX_KNOWN_GATEWAYS) knownGateways.add(baseOf(url));
-      return response;
+  const { signal, timeoutMs } = options;
+  const headers = { Accept: accept, ...options.headers };
+  const retries = new Retries(url, patience);
+  for (let wasDenied = false; ; ) {
+    let sentToken;
+    const attempt = async (deadline, onBytes) => {
+      const trust = resolveTrust(url, ca, deadline);
+      sentToken = await resolveToken(token);
+      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes });
+    };
+    const outcome = await (timeoutMs ? withDeadline(timeoutMs, signal, attempt) : attempt(signal)).catch((error) => ({
+      error,
+      cause: error?.retryable && "unreachable",
+    }));
+    if ("value" in outcome) return outcome.value;
+    signal?.throwIfAborted();
+    const { error, cause } = outcome;
+    if (error instanceof AccessDenied) {
+      if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
+      wasDenied = true;
+      continue;
     }
-    const text = await response.text().catch(() => "");
-    const { error: gatewayError, status } = parseErrorBody(text);
-    // Some proxies respond with an error object too, whose code is the HTTP status.
-    const hasGatewayError = gatewayError?.message && typeof gatewayError.code !== "number";
-    const isForeign = !hasGatewayError && status !== "pooled";
-    const error = isForeign ? describeForeignResponse(response.status, text, url, retries) : gatewayError;
-    const denial = parseDenial(response.status, error, url);
-    if (denial && (wasDenied || (await resolveToken(token)) === sentToken)) throw denial;
-    wasDenied = Boolean(denial);
-    if (denial) continue;
-    const pendingMessage = status === "pooled" && STILL_PENDING;
-    const message = error ? inWords(error) : pendingMessage || `the gateway returned HTTP ${response.status}`;
-    // A different message means that the gateway is making progress, and a paused world may stay paused for any length
-    // of time. Neither should use up the retries. A proxy that alternates between its error pages shows no progress.
-    if (!isForeign && (message !== lastMessage || error?.code === "paused")) [lastMessage, retries] = [message, 0];
-    if (!error?.retry_after_ms || retries >= MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
-    onRetry?.(new GatewayError(message, error));
-    await sleep(error.retry_after_ms);
+    wasDenied = false;
+    const delayMs = retries.delayAfter(outcome, Date.now());
+    if (delayMs === null) throw error;
+    if (delayMs) onRetry?.(error, cause);
+    await sleep(delayMs, signal);
   }
 }
 
-/** Return the address of the gateway that a URL of the API belongs to. */
-const baseOf = (url) => url.split("/v1/")[0];
+/** Send one request. Return its `value`, or the failure for `Retries`. Throws if there is no complete response. */
+async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes }) {
+  const response = await send(url, token, trust, { method, headers, body, signal });
+  const throwIncomplete = (error) => {
+    const isOtherFormat = error instanceof SyntaxError && !response.headers.get("Content-Type")?.includes("/json");
+    throw isOtherFormat ? error : new GatewayError("the gateway's response was cut off");
+  };
+  if (!response.ok) return parseFailure(response, await response.text().catch(throwIncomplete), url);
+  rememberGateway(url);
+  return { value: read ? await read(response, onBytes).catch(throwIncomplete) : response };
+}
+
+/** Return the failure for `Retries` that an error response stands for. */
+function parseFailure(response, text, url) {
+  const { error, status } = parseErrorBody(text);
+  // Some proxies respond with an error object too, whose code is the HTTP status.
+  const gatewayError = error?.message && typeof error.code !== "number" ? error : undefined;
+  const denial = parseDenial(response.status, gatewayError, url);
+  if (denial) return { error: denial };
+  if (gatewayError) {
+    const cause = isTemporary(error) && "busy";
+    return { error: new GatewayError(inWords(error), error), cause, retryAfterMs: error.retry_after_ms };
+  }
+  if (status === "pooled") return { error: new GatewayError(STILL_PENDING), cause: "busy" };
+  return parseForeignFailure(response, text, url);
+}
 
 function parseErrorBody(text) {
   try {
@@ -139,17 +149,22 @@ function parseErrorBody(text) {
   }
 }
 
-/** Return an error object like a gateway's for the response of a proxy or another server, if its cause is clear. */
-function describeForeignResponse(httpStatus, text, url, retries) {
+/** Return the failure for the error response of a proxy or another server. */
+function parseForeignFailure({ status, headers }, text, url) {
   const remedy = "check the URL, and that a gateway is ready behind it (on Kubernetes: kubectl get aw)";
-  const retry = { remedy, retry_after_ms: Math.min(FIRST_PROXY_DELAY_MS * 2 ** retries, MAX_PROXY_DELAY_MS) };
-  if (httpStatus >= MIN_PROXY_ERROR_STATUS)
-    return { message: `HTTP ${httpStatus}: a proxy got no response from a gateway`, ...retry };
-  if (httpStatus !== 404) return undefined;
+  const retry = { cause: "proxy", retryAfterMs: 1000 * Math.max(0, Number(headers.get("Retry-After")) || 0) };
+  if (status >= MIN_PROXY_ERROR_STATUS)
+    return { error: new GatewayError(`HTTP ${status}: a proxy got no response from a gateway; ${remedy}`), ...retry };
+  if (PROXY_BUSY_STATUSES.includes(status))
+    return { error: new GatewayError(`HTTP ${status}: a proxy is limiting requests; try again later`), ...retry };
+  if (status === 413) {
+    const message = "HTTP 413: the request is too large for a proxy; raise its limit, or send less data";
+    return { error: new GatewayError(message, { code: "too_large", retryable: false }) };
+  }
+  if (status !== 404) return { error: new GatewayError(`the gateway returned HTTP ${status}`) };
   const message = `HTTP 404 from ${new URL(url).origin}, which is not an agentworld gateway or has no route to one`;
-  const isKnown = knownGateways.has(baseOf(url));
-  if (text.trim() === NO_ROUTE_TEXT && (isKnown || retries < MAX_UNKNOWN_ROUTE_RETRIES)) return { message, ...retry };
-  return { message, remedy, retryable: isKnown };
+  const error = new GatewayError(inWords({ message, remedy }), { retryable: isKnownGateway(url) });
+  return { error, cause: text.trim() === NO_ROUTE_TEXT && "noRoute" };
 }
 
 /** Send one request and return its response, whatever the status. Throws GatewayError if there is none. */
@@ -180,8 +195,14 @@ function describeConnectionFailure({ code, message }) {
 }
 
 /** Return whether `request` would treat a gateway's error as a denial. The first two codes have the HTTP status 401. */
-export const concernsCredentials = ({ code, reason }) =>
+const concernsCredentials = ({ code, reason }) =>
   code === "unauthenticated" || code === "invalid_signature" || TOKEN_REASONS.includes(reason);
+
+const isTemporary = (error) => Boolean(error.retryable || error.retry_after_ms);
+
+/** Return whether the result of an action is its receipt, or a refusal that neither time nor another token changes. */
+export const isFinalResult = ({ error, status }) =>
+  error ? !isTemporary(error) && !concernsCredentials(error) : status === "committed";
 
 /** Return the AccessDenied for an error response, or null if the response is not about the client's credentials. */
 function parseDenial(httpStatus, error, url) {

@@ -28,6 +28,17 @@ from tests.unit.node.running import RunningNode
 
 ROOT = Path(__file__).parents[4]
 CLIENT = Path("clients/typescript")
+# Skip the delays between retries, and advance the clock by them instead.
+FAST_RETRIES = """{
+  const [realTimeout, realNow] = [setTimeout, Date.now];
+  let skippedMs = 0;
+  Date.now = () => realNow() + Math.round(skippedMs);
+  globalThis.setTimeout = (call, ms, ...values) => {
+    if (call.name !== "wake") return realTimeout(call, ms, ...values);
+    skippedMs += ms;
+    return realTimeout(call, 0);
+  };
+}"""
 
 pytestmark = [
     pytest.mark.real_time,
@@ -149,7 +160,7 @@ async def test_action_with_unknown_outcome_is_resubmitted_and_committed_once(nod
     app = web.Application()
     app.router.add_post("/v1/actions", hang_up)
     async with TestServer(app) as broken:
-        program = f"""
+        program = f"""{FAST_RETRIES}
 import {{ Agent, makeKey }} from "agent-world";
 const who = {{ world: "aurora", id: "ivy", ...(await makeKey()) }};
 const unheard = new Agent({{ gateway: "{broken.make_url("/")}", ...who }});
@@ -222,21 +233,20 @@ for await (const {{ height }} of follow({{ gateway: "{server.make_url("/")}", fr
 
 
 @pytest.mark.slow
-async def test_retries_stop_when_the_same_error_repeats(tmp_path: Path) -> None:
+async def test_retries_stop_after_five_minutes(tmp_path: Path) -> None:
     asked: list[str] = []
 
     async def busy(request: web.Request) -> web.Response:
         asked.append(request.path)
-        progress = min(len(asked), 5)
-        error = {"message": f"is at height {progress}", "retry_after_ms": 1}
+        error = {"message": f"is at height {len(asked)}", "retry_after_ms": 65_000}
         return web.json_response({"error": error}, status=503)
 
     app = web.Application()
     app.router.add_get("/v1/status", busy)
     async with TestServer(app) as server:
         program = f'import {{ get }} from "agent-world"; await get("{server.make_url("/v1/status")}");'
-        status, printed = await run(tmp_path, program)
-    assert (status, len(asked)) == (1, 25)
+        status, printed = await run(tmp_path, FAST_RETRIES + program)
+    assert (status, len(asked)) == (1, 5)
     assert "is at height 5" in printed
 
 

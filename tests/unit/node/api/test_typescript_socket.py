@@ -106,7 +106,8 @@ const action = await ivy.sign("agent.move", { to: [1, 1] });
 const [first, second] = await Promise.all([ivy.submit(action), ivy.submit(action)]);
 assert.deepEqual([first.action_id, first.height], [action.id, second.height]);
 await assert.rejects(ivy.act("object.update", { object_id: "none", data: 1 }), { code: "not_found" });
-await assert.rejects(new Agent({ ...ivy, ...(await makeKey()) }).act("agent.leave", {}), { code: "unauthorized" });
+const stranger = new Agent({ ...ivy, ...(await makeKey()) });
+await assert.rejects(stranger.act("agent.leave", {}), { code: "unauthorized", message: /Download key/ });
 """
     proxy = await run_agent(node, tmp_path, program)
     assert (proxy.sockets, proxy.posts) == (2, 0)
@@ -144,20 +145,34 @@ async def test_no_action_overtakes_one_that_is_refused_for_a_limit(
     assert await executed_messages(node) == list(range(20))
 
 
-async def test_no_action_overtakes_one_whose_second_request_has_failed(node: RunningNode, tmp_path: Path) -> None:
-    # While a gateway starts again, one request for an action may be refused, and the other one may connect slowly.
+async def test_no_action_overtakes_one_that_a_gateway_has_accepted_and_lost(node: RunningNode, tmp_path: Path) -> None:
     program = """
-const [realFetch, steps] = [fetch, []];
+const realFetch = fetch;
+let calls = 0;
 globalThis.fetch = async (url, options) => {
-  if (!url.endsWith("wait=committed")) throw new TypeError("connection refused");
-  steps.push("started");
-  await new Promise((resolve) => setTimeout(resolve, 100));
-  return realFetch(url, options).finally(() => steps.push("answered"));
+  if (++calls > 2) return realFetch(url, options);
+  const pooled = { status: "pooled" };
+  const isBatch = options.body[0] === 0x82;
+  if (isBatch) return Response.json({ results: Array(options.body[3] - 0x80).fill(pooled) });
+  return Response.json(pooled, { status: url.endsWith("committed") ? 504 : 202 });
 };
-await write(2);
-assert.deepEqual(steps, ["started", "answered", "started", "answered"]);
+await write(5);
 """
     await run_agent(node, tmp_path, program, "old gateway", setup=ENDLESS_BACKOFF)
+    assert await executed_messages(node) == list(range(5))
+
+
+async def test_nonces_are_consecutive_until_the_agent_is_idle(node: RunningNode, tmp_path: Path) -> None:
+    program = """
+let now = Date.now() + 1;
+Date.now = () => ++now;
+for (const start of [now, now + 1000]) {
+  now = start;
+  await write(3);
+  assert.deepEqual([ivy.nonce > start * 1000, ivy.nonce % 1000], [true, 2]);
+}
+"""
+    await run_agent(node, tmp_path, program)
 
 
 async def test_renewed_token_gets_a_new_socket(node: RunningNode, tmp_path: Path) -> None:
