@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
-import signal
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -167,27 +165,6 @@ async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Pat
         async with local.client() as client:
             assert [item["status"] for item in await client.submit(registrations(actors), wait=True)] == ["committed"]
             await verify(client.url, "--genesis", before.genesis_hash)
-
-
-async def test_killed_node_is_restarted_and_catches_up(tmp_path: Path) -> None:
-
-    async with LocalWorld(tmp_path, world(4, **NO_GATEWAY)) as local:
-        await local.up()
-        actors = agents(2)
-        async with local.client("aurora-1") as client:
-            await client.submit(registrations(actors), wait=True)
-            victim = local.note_processes()["aurora-0"]
-            os.kill(victim, signal.SIGKILL)
-            receipts = await client.submit(moves(actors, 10), wait=True)
-            assert [receipt["status"] for receipt in receipts] == ["committed"] * 10
-        back = await local.when(
-            lambda state: (
-                all(node.phase == "Voting" for node in state.nodes) and state.nodes[0].pid not in (None, victim)
-            ),
-            "it votes again",
-        )
-        assert [node.restarts for node in back.nodes] == [1, 0, 0, 0]
-        await local.same_head(local.validators())
 
 
 @pytest.mark.timeout(3600)

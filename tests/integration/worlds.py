@@ -24,8 +24,8 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.endpoints import find_endpoint
 from agentworld_node.supervisor.lockfile import find_supervisor
-from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.processes import start_time
 from agentworld_node.supervisor.status import WorldState
 from tests.waiting import until
@@ -196,9 +196,10 @@ class LocalWorld:
     # The nodes
 
     def client(self, node_id: str = "aurora-0", *, patience: float = SECONDS) -> GatewayClient:
-        """Return a client of one node's HTTP API."""
+        """Return a client of one node's HTTP API, with the rights of the world's owner."""
         config = json.loads((self.data / "nodes" / node_id / "config.json").read_text())
-        return GatewayClient(f"http://{LOOPBACK}:{config['http_port']}", patience=patience)
+        endpoint = find_endpoint(self.data, node_id, client_port=config["http_port"])
+        return GatewayClient(endpoint.url, patience=patience, credentials=endpoint.credentials)
 
     def validators(self) -> list[str]:
         """Return the ids of all validators that have a node directory."""
