@@ -23,7 +23,7 @@ from agentworld_core.dataclass import dataclass
 
 FREE_WORK = 1_000_000
 """A call with up to this much work is cheap. The rate limits and the mempool's round-robin share such calls."""
-WORK_PER_MS = 500_000
+WORK_PER_MS = 1_000_000
 """Converts a measured time to work."""
 REPAID_PER_MS = 10_000
 HEAVY_DEBT = 20_000_000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.core.world.modules.test_batching import a_world, append_payload, batch_sizes, moves
 
 from agentworld_core.ledger.deadline import TIMEOUT_MS
 from agentworld_core.ledger.pacing import measure_lost_work, measure_work
@@ -11,6 +10,7 @@ from agentworld_core.ordering.work_shares import FREE_WORK, HEAVY_DEBT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.ledger.test_assembly import Proposer
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, failing
+from tests.unit.core.world.modules.test_batches import a_world, append_payload, batch_sizes, moves
 
 
 def test_the_beat_is_charged_to_no_action():

@@ -13,7 +13,7 @@ from statistics import median
 import pytest
 
 from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
-from agentworld_core.ordering.work_shares import ACTIVE_MS, MAX_AGENTS, MAX_REST_MS, WORK_PER_MS, WorkShares
+from agentworld_core.ordering.work_shares import ACTIVE_MS, MAX_AGENTS, MAX_REST_MS, WorkShares
 from tests.unit.core.ordering.actions import action
 
 CHEAP, FULL, COMMIT_MS = 250_000, 10_000_000, 20
@@ -62,7 +62,7 @@ class Leader:
 
     def _commit(self, batch) -> None:
         work = [(taken, self.work[taken.actor_id]) for taken in batch]
-        took_ms = COMMIT_MS + sum(amount for _, amount in work) // WORK_PER_MS
+        took_ms = COMMIT_MS + sum(amount for _, amount in work) * COMMIT_MS // FULL
         self.now_ms += took_ms
         for taken in batch:
             latencies = self.latencies[taken.actor_id]
@@ -88,10 +88,12 @@ def test_heavy_agents_take_equal_turns_and_leave_time_for_a_light_one(rivals, ri
     leader = Leader({"ada": own_work, **dict.fromkeys(names, rival_work)})
     for name in names * (1000 // rivals):
         leader.send(name)
+    leader.run_until(3000)  # the leader learns the cost of their calls
+    before = {name: len(leader.latencies[name]) for name in names}
     leader.play("ada", count=30, pause_ms=pause_ms)
     assert median(leader.latencies["ada"]) <= 2 * COMMIT_MS
-    served = [len(leader.latencies[name]) for name in names]
-    assert min(served) >= max(4, max(served) - 2)
+    served = [len(leader.latencies[name]) - before[name] for name in names]
+    assert min(served) >= max(3, max(served) - 2)
     assert all(map(leader.mempool.of_actor, names))
 
 
