@@ -467,7 +467,7 @@ class NodeStatus:
     alerts: AlertsState = _json_field(_parser_for(AlertsState))
     access_revision: str = _json_field(_text)
     """The revision of the access policy that the node enforces; empty if it has none."""
-    issuer_problem: str = _json_field(_text)
+    issuer_problem: str = _json_field(_sentence)
     """Why the node has failed to fetch the signing keys of the players' issuer, or ``pending`` before its first try."""
     unrecorded_bans: tuple[UnrecordedBan, ...] = _json_field(_bans)
     """The bans for which the control plane has yet to revoke player tokens."""

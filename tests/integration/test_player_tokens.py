@@ -151,6 +151,24 @@ async def check_tickets(local: LocalWorld, url: str) -> None:
     assert await present(url, ada["token"]) == (401, "the ticket is revoked, incomplete, or for another world")
 
 
+async def check_listed_issuer(local: LocalWorld, provider: Provider, url: str, *, of_ada: str, of_bob: str) -> None:
+    """An entry of ``issuers`` works beside an issuer that is down, and the organizer finds the accounts of the IDs."""
+    listed = {"issuer": provider.url, "audience": "aurora", "idClaim": "client_id", "claims": {"sub": ["cy", "ada"]}}
+    absent = f"https://127.0.0.1:{free_port()}"
+    await local.apply(*manifests(provider, issuer=absent, issuers=[listed]), wait=False)
+    by_subject, by_client = (provider_agent_id(provider.url, "ada", claim=claim) for claim in ("sub", "client_id"))
+
+    async def is_accepted() -> bool:
+        return await present(url, of_ada) == (200, by_client)
+
+    await until(is_accepted, "ada is identified by her client ID")
+    assert (await present(url, of_bob))[0] == 403
+    await local.when(lambda state: absent in "".join(state.access_problems), "the world names the absent issuer")
+    found = await run_cli("accounts", by_subject, by_client, "--data", str(local.data), "-o", "json")
+    rows = [(row["agent"], row["claim"], row["account"]) for row in json.loads(found.stdout)["accounts"]]
+    assert rows == [(by_subject, "sub", "ada"), (by_client, "client_id", "ada")]
+
+
 async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: Provider, tmp_path: Path) -> None:
     old_key, new_key, curve_key = IssuerKey("RS256"), IssuerKey("RS256"), IssuerKey("ES256")
     ada = provider_agent_id(provider.url, "ada")
@@ -209,4 +227,5 @@ async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: P
 
         await until(is_ada_refused, "ada is refused")
         assert (await present(url, of_bob))[0] == 200
+        await check_listed_issuer(local, provider, url, of_ada=of_new_key, of_bob=of_bob)
         assert of_new_key not in local.logs()

@@ -105,8 +105,9 @@ class IssuerKeys:
             return self._caches
         previous, self._caches, self._applied_rules = self._caches, {}, rules
         for source in () if rules is None else _key_sources(rules):
-            cache = self._caches[source.issuer] = previous.pop(source.issuer, None) or _KeyCache(source, self._clock_ms)
+            cache = previous.pop(source.issuer) if source.issuer in previous else _KeyCache(source, self._clock_ms)
             cache.source = source
+            self._caches[source.issuer] = cache
         for cache in previous.values():
             cache.close()
         return self._caches

@@ -30,12 +30,22 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.rollout import RESTARTED_AT, validator_rollout_hold
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
+from agentworld_node.cli.accounts import (
+    Issuer,
+    Names,
+    NamesFile,
+    WorldName,
+    convert_accounts,
+    read_names,
+    select_id_claims,
+)
 from agentworld_node.cli.app import Answer, Group, app, command
 from agentworld_node.cli.bucket_restore import open_restore_job
 from agentworld_node.cli.formats import Output, print_json, print_line
 from agentworld_node.cli.governance.draft_files import SAME_GENESIS_NOTE, write_draft
 from agentworld_node.cli.governance.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access
+from agentworld_node.cli.kubectl.accounts import read_node_logs
 from agentworld_node.cli.kubectl.operator_liveness import missing_operator_warning
 from agentworld_node.cli.kubectl.runner import WORLDS, Kubectl
 from agentworld_node.cli.kubectl.sharing import share_world
@@ -243,6 +253,35 @@ def _reach_node(kubectl: Kubectl, world: dict[str, Any]) -> Iterator[Endpoint]:
     access = find_access(kubectl, world, pod)
     with connect_to_pod(kubectl, access) as url:
         yield Endpoint(url, access.credentials)
+
+
+@command(plugin)
+def accounts(
+    names: Names = None,
+    file: NamesFile = None,
+    world: WorldName = None,
+    issuer: Issuer = "",
+    namespace: Namespace = "",
+    context: Context = "",
+) -> Answer:
+    """Show the agent ID of an account at an identity provider, or the account of an agent ID.
+
+    An ID is looked up among the given accounts and in the logs of the World's pods. The exit code is 1 if it is not
+    found.
+
+    Examples:
+        kubectl agentworld accounts --world aurora ada@example.com
+    """
+    wanted = read_names(names, file)
+    kubectl = Kubectl(namespace=namespace, context=context)
+    try:
+        resource = kubectl.world(world)
+    except AgentWorldError as error:
+        if error.field == "WORLD":
+            error.field = "--world"
+        raise
+    selector, id_claims = _node_selector(resource["metadata"]["name"]), select_id_claims(resource, issuer)
+    return convert_accounts(wanted, id_claims, read_logs=lambda: read_node_logs(kubectl, selector))
 
 
 @command(plugin)

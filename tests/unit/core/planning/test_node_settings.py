@@ -45,7 +45,7 @@ def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
     elif schema["type"] == "array" and check.nested:
         yield from ((at, [value]) for at, value in values(check.nested, f"{path}[]"))
     else:
-        texts = [{"a": "b"}] if schema["type"] == "object" else schema.get("enum", TEXTS)
+        texts = [{"a": "b"}, {"a": ["b"]}] if schema["type"] == "object" else schema.get("enum", TEXTS)
         numbers = [schema["minimum"], schema["maximum"], schema["minimum"] + 1] if "minimum" in schema else ()
         yield from ((path, value) for value in (*numbers, *texts, True, False) if is_accepted(check, value))
 
