@@ -14,15 +14,14 @@ from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_node.revoked_tokens import check_not_revoked
 from tests.unit.client.governing import assign_key
 from tests.unit.node.api.routes import TEAM, TICKET_KEY, WITH_TICKETS, TurnedAway, open_gate, ticket
-from tests.unit.node.material import WORLD, Material, now_ms
-from tests.unit.node.running import memory_world
+from tests.unit.node.material import WORLD, now_ms
 
 HOUR_MS = 3_600_000
 
 
 @pytest.fixture
-async def gate(tmp_path):
-    async with memory_world(Material(tmp_path, validators=("v0",))) as world, open_gate(world, "socket") as gate:
+async def gate(alone):
+    async with open_gate(alone, "socket") as gate:
         await gate.start(players=WITH_TICKETS)
         yield gate
 
