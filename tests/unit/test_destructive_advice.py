@@ -128,6 +128,7 @@ HARMLESS = (
     "delete some objects",  # a player chooses which of its own objects it no longer needs
     "delete data that is no longer needed",
     "--force-reinstall",
+    "get, patch",  # the verbs of a Role
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",
 )
