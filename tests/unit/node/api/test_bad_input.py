@@ -266,7 +266,7 @@ async def test_the_body_of_a_refused_request_is_not_decompressed(port: int, path
 
 
 async def test_a_header_that_is_too_long_gets_a_json_error_that_does_not_quote_it(port: int) -> None:
-    status, body = await raw(port, get("/v1/head", Cookie="secret" * 2000))
+    status, body = await raw(port, get("/v1/head", Cookie="secret" * 2100))
     assert "cookies" in refusal(status, body)["remedy"]
     assert b"secret" not in body
 
