@@ -100,6 +100,13 @@ class StartupServer:
             for _ in range(_ITERATIONS_TO_SET_UP):
                 await asyncio.sleep(0)
             listener.close()
+            # aiohttp closes only the connections that it knows. A TLS handshake that finished during its cleanup would
+            # leak in the same way. asyncio closes such a connection when the task of its handshake is canceled.
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            for handler in runner.server.connections:
+                if handler.transport is not None:
+                    handler.transport.abort()  # an orderly TLS shutdown would outlast this event loop
         except OSError as error:
             # If the port is still in use after loading, the node's own server fails with an error that has a remedy.
             log.warning("failed to serve health probes during startup: %s", error)

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import socket
+import ssl
 import threading
 from pathlib import Path
 
 import aiohttp
 import pytest
+from aiohttp import web
 
+from agentworld_core.access import AccessPolicy
+from agentworld_node.access_file import AccessFile
 from agentworld_node.api import startup_server
 from agentworld_node.api.startup_server import StartupServer
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.supervisor.ports import free_port
-from tests.unit.node.material import Material
+from tests.integration.node.protected_node import INTERNAL_KEY
+from tests.unit.node.material import Material, identity
 from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.integration
@@ -89,3 +95,33 @@ def test_no_connection_is_left_hanging_when_the_server_stops(tmp_path: Path, att
             with contextlib.suppress(ConnectionError):
                 connection.sendall(b"GET /livez HTTP/1.1\r\nHost: node\r\n\r\n")
                 assert connection.recv(1) == b""
+
+
+def test_no_tls_handshake_succeeds_after_the_server_has_closed_its_connections(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nothing would answer or close such a connection, and a request of the share proxy would hang on it."""
+    (tmp_path / "access.json").write_text(AccessPolicy(internal_key=INTERNAL_KEY.secret).to_json())
+    access = AccessFile(tmp_path / "access.json", internal_port=free_port(), identity=identity("v0"))
+    context, cleanup, outcomes = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), web.AppRunner.cleanup, []
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+
+    def connect() -> socket.socket | None:
+        with contextlib.suppress(ConnectionRefusedError):
+            return socket.create_connection(("127.0.0.1", access.internal_port), timeout=30)
+        return None
+
+    def shake_hands(connection: socket.socket) -> str:
+        with connection, contextlib.suppress(ConnectionError, ssl.SSLError), context.wrap_socket(connection):
+            return "connected"
+        return "closed"
+
+    async def cleanup_slowly(runner: web.AppRunner) -> None:
+        await cleanup(runner)
+        outcomes.append(await asyncio.to_thread(shake_hands, late))
+
+    monkeypatch.setattr(web.AppRunner, "cleanup", cleanup_slowly)
+    with StartupServer(Material(tmp_path).config("v0"), StartupProgress(), access):
+        late = wait_until(connect, "the server listens")
+        outcomes.append(shake_hands(connect()))  # so the earlier connection has been accepted too
+    assert outcomes == ["connected", "closed"]
