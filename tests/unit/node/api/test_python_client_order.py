@@ -50,7 +50,7 @@ async def test_no_action_overtakes_a_request_that_fails(world, stage, has_socket
     assert proxy.posts == len(faults) + 1
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 60))])
+@pytest.mark.parametrize("seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 60))])
 @pytest.mark.slow
 async def test_calls_of_every_kind_keep_their_order_through_random_faults(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(submit, "SUBMIT_CHUNK", 2)
@@ -92,6 +92,7 @@ async def test_a_batch_does_not_overtake_an_action_on_a_socket_that_hangs(world)
 async def test_an_action_that_is_sent_again_stays_ahead_of_those_that_wait_for_a_turn(world, monkeypatch):
     node, ada, _ = world
     monkeypatch.setattr(Turns, "AT_ONCE", 1)
+    ada._turns = Turns(ada._turns.first)  # the registration has created a semaphore with the former limit
     refusals = iter([Busy("is full")])
     monkeypatch.setattr(node.node.gateway.clients, "_admission_error", lambda: next(refusals, None))
     async with node.client() as client:
