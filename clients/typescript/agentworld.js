@@ -1015,7 +1015,9 @@ class Retries {
 
   #patienceFor(cause) {
     if (cause === "busy") return Math.max(this.#patience, MIN_BUSY_PATIENCE_MS);
-    return isKnownGateway(this.#url) ? this.#patience : Math.min(this.#patience, FIRST_CONTACT_MS[cause]);
+    if (isKnownGateway(this.#url)) return this.#patience;
+    if (cause === "noRoute") return FIRST_CONTACT_MS.noRoute; // this error is then final, so no caller repeats it
+    return Math.min(this.#patience, FIRST_CONTACT_MS[cause]);
   }
 }
 
@@ -2401,7 +2403,8 @@ export async function* follow({
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
       const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
-      next ??= (await request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson })).head.height + 1;
+      const getStatus = () => request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson });
+      next ??= (await getStatus()).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       failingSince = null;

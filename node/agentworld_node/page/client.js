@@ -166,7 +166,8 @@ export async function* follow({
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
       const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
-      next ??= (await request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson })).head.height + 1;
+      const getStatus = () => request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson });
+      next ??= (await getStatus()).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       failingSince = null;

@@ -67,7 +67,9 @@ export class Retries {
 
   #patienceFor(cause) {
     if (cause === "busy") return Math.max(this.#patience, MIN_BUSY_PATIENCE_MS);
-    return isKnownGateway(this.#url) ? this.#patience : Math.min(this.#patience, FIRST_CONTACT_MS[cause]);
+    if (isKnownGateway(this.#url)) return this.#patience;
+    if (cause === "noRoute") return FIRST_CONTACT_MS.noRoute; // this error is then final, so no caller repeats it
+    return Math.min(this.#patience, FIRST_CONTACT_MS[cause]);
   }
 }
 

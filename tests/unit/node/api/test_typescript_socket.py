@@ -31,7 +31,8 @@ async function write(count, size = () => 0) {
 # The socket's own deadlines and delays. Other timers keep their duration.
 PATIENT = """
 const realTimeout = setTimeout;
-globalThis.setTimeout = (call, ms) => realTimeout(call, [2000, 10_000, 15_000, 45_000].includes(ms) ? DELAY : ms);
+globalThis.setTimeout = (call, ms, ...values) =>
+  realTimeout(call, [2000, 10_000, 15_000, 45_000].includes(ms) ? DELAY : ms, ...values);
 """
 NO_BACKOFF = "let clock = 0; performance.now = () => (clock += 1e6);"
 ENDLESS_BACKOFF = "performance.now = () => 0;"
