@@ -39,7 +39,8 @@ CONNECTION_PROBLEMS = ("Failed to load resource", "WebSocket connection to")
 # JavaScript that makes the client wait longer for a handshake. On a busy machine, an action would otherwise use HTTP.
 AWAIT_HANDSHAKES = """{
   const realTimeout = setTimeout;
-  globalThis.setTimeout = (call, ms) => realTimeout(call, new Error().stack.includes("new ActionSocket") ? 60_000 : ms);
+  globalThis.setTimeout = (call, ms, ...values) =>
+    realTimeout(call, new Error().stack.includes("new ActionSocket") ? 60_000 : ms, ...values);
 }"""
 # JavaScript that counts the results that the page receives on WebSockets, in the variable ``socketResults``.
 COUNT_SOCKET_RESULTS = """{
