@@ -365,6 +365,16 @@ def missing_ticket_error() -> Unauthenticated:
     )
 
 
+def missing_issuer_token_error() -> Unauthenticated:
+    """Build the error for a client or a guest without a player token in a world that has an issuer."""
+    return Unauthenticated(
+        "this request needs a bearer token",
+        remedy="to play, set AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE to a token of this world's issuer, or append"
+        " #token= and the token to the link. Without an account, ask the organizer for a ticket",
+        reason="missing_token",
+    )
+
+
 def missing_player_token_error() -> Unauthenticated:
     """Build the error for a client without any token in a world with player tokens."""
     return Unauthenticated(

@@ -12,9 +12,10 @@ import itertools
 from collections.abc import Callable
 
 from agentworld_client.status import UnrecordedBan
-from agentworld_core.access import AccessPolicy
+from agentworld_core.access import INVALID_TOKEN, AccessPolicy
 from agentworld_core.ban_history import BanHistory
-from agentworld_core.player_claims import PlayerGrant, invalid_token_error
+from agentworld_core.errors import Unauthenticated
+from agentworld_core.player_claims import CLOCK_SKEW_MS, PlayerGrant, invalid_token_error
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_core.world.agent_keys import is_banned
 from agentworld_core.world.tree import Tree
@@ -22,12 +23,22 @@ from agentworld_core.world.tree import Tree
 MAX_REPORTED_BANS = 16
 
 
-def check_not_revoked(policy: AccessPolicy, is_agent_banned: Callable[[str], bool], grant: PlayerGrant) -> None:
+def check_not_revoked(
+    policy: AccessPolicy, grant: PlayerGrant, *, is_agent_banned: Callable[[str], bool], now_ms: int
+) -> None:
     """Raise Unauthenticated for a revoked token. The caller refuses a banned agent, whom no new token would help."""
-    if policy.revocations is None:
+    required_serial = (policy.revocations or NO_REVOCATIONS).serial_of(grant.agent_id)
+    if not required_serial or is_agent_banned(grant.agent_id):
         return
+    # An issuer that writes iat in milliseconds would otherwise make every token newer than every revocation.
+    if grant.issued_at_ms > now_ms + CLOCK_SKEW_MS:
+        raise Unauthenticated(
+            "the token may be revoked, because its claim iat is in the future",
+            remedy="check the clocks of the issuer and of the gateway, and that iat is in seconds",
+            reason=INVALID_TOKEN,
+        )
     serial = grant.serial if grant.is_ticket else grant.issued_at_ms
-    if serial >= policy.revocations.serial_of(grant.agent_id) or is_agent_banned(grant.agent_id):
+    if serial >= required_serial:
         return
     if serial or grant.is_ticket:
         raise invalid_token_error("is revoked", is_ticket=grant.is_ticket)

@@ -133,7 +133,7 @@ async def check_tickets(local: LocalWorld, url: str) -> None:
     assert ada["link"] == f"{link}#token={ada['token']}"
     assert await present(link, ada["token"]) == await present(url, ada["token"]) == (200, "ada")
     assert await present(url, "") == (401, "this request needs a bearer token")
-    assert await present(link, "") == (401, "each player of this world needs a link of their own")
+    assert await present(link, "") == (401, "this request needs a bearer token")
     assert await register(url, bob["token"], "ada") == "other_agent"
     assert await register(url, ada["token"], "ada") == "registered"
 

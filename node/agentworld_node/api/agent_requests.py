@@ -21,14 +21,17 @@ MAX_UNPROVEN_REQUESTS = 64
 GRACE_SECONDS = 10.0
 """This also paces clients that reconnect when they are displaced, which costs two TLS handshakes behind a proxy."""
 MAX_REQUESTS_IN_GRACE = 1024
+"""The agents that exceed MAX_UNPROVEN_REQUESTS divide this number, or a dozen tokens could take all connections."""
 
 
 class _Requests:
     """The requests of one agent."""
 
-    __slots__ = ("proven", "timer", "unproven")
+    __slots__ = ("_crowded", "proven", "timer", "unproven")
 
-    def __init__(self) -> None:
+    def __init__(self, crowded: set[_Requests]) -> None:
+        # All agents of the server that exceed MAX_UNPROVEN_REQUESTS.
+        self._crowded = crowded
         # Each has the slot that it occupies, if any. All of them have shown the same key.
         self.proven: dict[Connection, ExitStack | None] = {}
         # Each has the end of its grace period, the oldest first.
@@ -38,24 +41,29 @@ class _Requests:
     def add_unproven(self, connection: Connection) -> None:
         self.unproven[connection] = asyncio.get_running_loop().time() + GRACE_SECONDS
         if len(self.unproven) > MAX_UNPROVEN_REQUESTS:
-            self._displace_oldest()
+            self._crowded.add(self)
+            limit = MAX_REQUESTS_IN_GRACE // len(self._crowded)
+            for requests in list(self._crowded):
+                requests.displace_oldest(limit)
 
     def remove(self, connection: Connection) -> None:
         self.unproven.pop(connection, None)
+        if len(self.unproven) <= MAX_UNPROVEN_REQUESTS:
+            self._crowded.discard(self)
         if (slot := self.proven.pop(connection, None)) is not None:
             slot.close()
 
-    def _displace_oldest(self) -> None:
+    def displace_oldest(self, limit: int) -> None:
         loop = asyncio.get_running_loop()
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
         while len(self.unproven) > MAX_UNPROVEN_REQUESTS:
             oldest, grace_end = next(iter(self.unproven.items()))
-            if loop.time() < grace_end and len(self.unproven) <= MAX_REQUESTS_IN_GRACE:
-                self.timer = loop.call_at(grace_end, self._displace_oldest)
+            if loop.time() < grace_end and len(self.unproven) <= limit:
+                self.timer = loop.call_at(grace_end, self.displace_oldest, limit)
                 return
-            del self.unproven[oldest]
+            self.remove(oldest)
             oldest.displace()
 
 
@@ -64,12 +72,13 @@ class AgentRequests:
 
     def __init__(self) -> None:
         self._agents: dict[str, _Requests] = {}
+        self._crowded: set[_Requests] = set()
 
     def add(self, connection: Connection) -> None:
         """Count the request of a connection as unproven, until ``prove`` or ``release`` is called."""
         name = connection.full_share.name
         if name not in self._agents:
-            self._agents[name] = _Requests()
+            self._agents[name] = _Requests(self._crowded)
         self._agents[name].add_unproven(connection)
 
     def prove(

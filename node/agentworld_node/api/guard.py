@@ -24,6 +24,7 @@ from agentworld_core.access import (
     authenticate,
     authorize,
     limit_role,
+    missing_issuer_token_error,
     missing_player_token_error,
     missing_ticket_error,
     parse_bearer_token,
@@ -237,7 +238,7 @@ class Guard:
         if policy is None or policy.players is None:
             return client
         if client.role is Role.NONE and attempt.required in _CLIENT_ROLES:
-            raise missing_player_token_error()
+            raise missing_issuer_token_error() if policy.players.all_issuers else missing_player_token_error()
         if client.role is Role.PLAYER and not client.agent_id:
             client = self._identify_guest(policy, attempt)
         if client.agent_id and attempt.required is not Role.NONE and self._is_banned(client.agent_id):
@@ -249,17 +250,16 @@ class Guard:
         """Return the holder of a share link to play, in a world with player tokens. The link alone names no agent."""
         if attempt.guest_token is None and attempt.required is Role.NONE:
             return Client(role=Role.NONE, is_guest=True)
-        if attempt.guest_token is None:
-            raise missing_ticket_error()
         guest = self._authenticate(policy, attempt.guest_token, is_internal_port=False)
         if not guest.agent_id:
-            raise missing_ticket_error()
+            has_issuer = policy.players is not None and policy.players.all_issuers
+            raise missing_issuer_token_error() if has_issuer else missing_ticket_error()
         return limit_role(guest, Role.PLAYER)
 
     def _authenticate(self, policy: AccessPolicy | None, token: str | None, *, is_internal_port: bool) -> Client:
         now_ms, identify_player = unix_ms(), None
         if self._players is not None and policy is not None and policy.players is not None:
-            check = functools.partial(check_not_revoked, policy, self._is_banned)
+            check = functools.partial(check_not_revoked, policy, is_agent_banned=self._is_banned, now_ms=now_ms)
             identify_player = functools.partial(self._players.identify, policy.players, now_ms=now_ms, check=check)
         return authenticate(
             policy, token, is_internal_port=is_internal_port, now_ms=now_ms, identify_player=identify_player

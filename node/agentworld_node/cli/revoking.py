@@ -41,7 +41,7 @@ def parse_revoked(options: Sequence[str] | None) -> list[str]:
     names = list(dict.fromkeys(split_agent_ids(options, field="--revoke"))) if options else []
     for name in names:
         if "/" in name or "@" in name or name.startswith("eyJ"):
-            remedy = "name the agent, as in --revoke ada. The ID of an account starts with u-"
+            remedy = "name the agent, as in --revoke ada. The command `accounts` prints the ID of an account"
             raise InvalidField("takes agent IDs, not links, tokens or accounts", field="--revoke", remedy=remedy)
         if not is_id(name):
             remedy = f"use {id_like(name)}" if id_like(name) else ID_GRAMMAR

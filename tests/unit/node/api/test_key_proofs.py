@@ -12,7 +12,7 @@ import pytest
 from agentworld_client.agent import connect
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
-from agentworld_node.api import agent_requests, budget, limits, rate_limits, screening
+from agentworld_node.api import agent_requests, budget, connections, limits, rate_limits, screening
 from agentworld_node.api.guard import Guard
 from agentworld_node.api.handshake import SUBPROTOCOL, TOKEN_PREFIX
 from agentworld_node.api.server import LIMITS
@@ -125,6 +125,21 @@ async def test_only_the_oldest_unproven_socket_is_displaced(holder, monkeypatch,
         await repeating.receive()
     for route in (proven, *newer):
         assert outcomes(await route.ask(move(ada))) == ["committed"]
+
+
+@both_ways
+async def test_several_tickets_together_cannot_fill_the_server(holder, monkeypatch):
+    monkeypatch.setattr(agent_requests, "MAX_UNPROVEN_REQUESTS", 1)
+    monkeypatch.setattr(agent_requests, "GRACE_SECONDS", 3600)
+    monkeypatch.setattr(agent_requests, "MAX_REQUESTS_IN_GRACE", 8)
+    monkeypatch.setattr(connections, "MAX_CONNECTIONS", 24)
+    bystander = await holder.open()
+    for name in ("bob", "cy", "dan", "eve"):
+        holder.session.headers["Authorization"] = f"Bearer {name}"
+        for _ in range(8):
+            await holder.open()
+    assert outcomes(await bystander.ask(register(agent("ada")))) == ["committed"]
+    assert holder.count_unproven() == 8
 
 
 async def test_sockets_of_a_replaced_key_lose_the_share(holder, monkeypatch):

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import dataclasses
+
+import aiohttp
 import pytest
 
 from agentworld_client.credentials import Credentials
 from agentworld_client.status import NodeStatus
 from agentworld_control.token_revocations import update_revocations
-from agentworld_core.access import AccessPolicy
+from agentworld_core.access import ROLE_LIMIT_HEADER, AccessPolicy
 from agentworld_core.errors import Unauthenticated
 from agentworld_core.player_claims import PlayerGrant
 from agentworld_core.token_revocations import NO_REVOCATIONS
@@ -57,15 +60,28 @@ async def test_a_ban_that_is_lifted_while_the_control_plane_is_down_revives_no_t
     await gate.open(TICKET_KEY.issue(WORLD, "ada", now_ms=now_ms(), serial=record.serial))
 
 
+async def test_a_client_without_a_token_is_told_of_the_token_file_if_there_is_an_issuer(gate):
+    issuer = {"issuer": gate.running.url, "audience": WORLD, "claims": {"sub": "*"}, "issuer_keys": '{"keys": []}'}
+    for players in (WITH_TICKETS, dataclasses.replace(WITH_TICKETS, **issuer)):
+        gate.apply(players=players)
+        for headers in ({}, {"Authorization": f"Bearer {TEAM}", ROLE_LIMIT_HEADER: "Player"}):
+            async with aiohttp.request("GET", f"{gate.running.url}/v1/player/world", headers=headers) as response:
+                error = (await response.json())["error"]
+            assert error["reason"] == "missing_token"
+            assert ("AGENTWORLD_TOKEN_FILE" in error["remedy"]) == bool(players.issuer)
+
+
 def test_the_token_of_an_issuer_must_show_that_it_is_newer():
     policy = AccessPolicy(internal_key="ab" * 32, revocations=NO_REVOCATIONS.revoke(["ada"], now_ms=1500))
 
     def check(agent_id, issued_at_ms):
         times = {"not_before_ms": 0, "expires_at_ms": HOUR_MS, "issued_at_ms": issued_at_ms}
-        check_not_revoked(policy, lambda _agent_id: False, PlayerGrant(agent_id=agent_id, is_ticket=False, **times))
+        grant = PlayerGrant(agent_id=agent_id, is_ticket=False, **times)
+        check_not_revoked(policy, grant, is_agent_banned=lambda _agent_id: False, now_ms=1600)
 
     check("ada", 2000)
     check("bob", 0)
-    for issued_at_ms, problem in ((1000, "is revoked"), (0, "needs the claim iat")):
+    check("bob", HOUR_MS)
+    for issued_at_ms, problem in ((1000, "is revoked"), (0, "needs the claim iat"), (HOUR_MS, "in the future")):
         with pytest.raises(Unauthenticated, match=problem):
             check("ada", issued_at_ms)
