@@ -2994,11 +2994,59 @@ spec:
                             additionalProperties:
                               type: string
                               maxLength: 512
+                          issuers:
+                            description: Issuers whose tokens are accepted, instead of issuer or in addition to it. For these,
+                              the claims email and phone_number count only if the token marks them as verified.
+                            type: array
+                            maxItems: 8
+                            x-kubernetes-list-type: map
+                            x-kubernetes-list-map-keys: [issuer]
+                            items:
+                              type: object
+                              required: [issuer, audience, claims]
+                              properties:
+                                issuer:
+                                  description: URL of the issuer, exactly as in the claim iss of its tokens.
+                                  type: string
+                                  maxLength: 512
+                                  x-kubernetes-validations:
+                                  - rule: self.matches(r'^(https://[^/?#@:\s]+|http://(127\.0\.0\.1|localhost))(:[0-9]{1,5})?(/[^?#\s]*)?$')
+                                    message: 'is not the URL of an issuer: use https://host/path, without a query. Only 127.0.0.1
+                                      and localhost may use http://'
+                                audience:
+                                  description: Value that the claim aud must contain.
+                                  type: string
+                                  maxLength: 256
+                                  minLength: 1
+                                idClaim:
+                                  description: Claim that identifies a player, such as repository_id. Changing it changes
+                                    the agent IDs.
+                                  type: string
+                                  maxLength: 256
+                                  default: sub
+                                claims:
+                                  description: 'Allowed values of each claim, such as groups: [staff, players]. Every claim
+                                    must match one of its values, in the same way as in players.claims.'
+                                  type: object
+                                  minProperties: 1
+                                  maxProperties: 32
+                                  additionalProperties:
+                                    type: array
+                                    maxItems: 4096
+                                    x-kubernetes-list-type: atomic
+                                    minItems: 1
+                                    items:
+                                      type: string
+                                      maxLength: 512
+                                      minLength: 1
                         x-kubernetes-validations:
                         - rule: has(self.issuer) == has(self.audience) && has(self.issuer) == (has(self.claims) && size(self.claims)
                             > 0)
                           message: 'set issuer, audience and claims together. To admit every account of the issuer, use claims:
                             {sub: ''*''}'
+                        - rule: '!has(self.issuer) || !has(self.issuers) || self.issuers.all(i, i.issuer != self.issuer)'
+                          message: 'is also listed in issuers: keep only that entry'
+                          fieldPath: .issuer
                     x-kubernetes-validations:
                     - rule: '!(self.anonymous in [''Read'', ''Submit''] && has(self.tokens) && self.tokens.exists(t, t.role
                         == ''Player''))'
@@ -5107,8 +5155,16 @@ spec:
                     properties:
                       ticketSecretName:
                         type: string
+                      revocationSerial:
+                        type: integer
+                        format: int64
+                        default: 0
                       issuer:
                         type: string
+                      issuers:
+                        type: array
+                        items:
+                          type: string
                   certificate:
                     type: object
                     properties:
