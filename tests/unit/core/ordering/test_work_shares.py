@@ -86,7 +86,7 @@ class Leader:
 def test_heavy_agents_take_equal_turns_and_leave_time_for_a_light_one(rivals, rival_work, own_work, pause_ms):
     names = [f"rival-{number}" for number in range(rivals)]
     leader = Leader({"ada": own_work, **dict.fromkeys(names, rival_work)})
-    for name in names * (1000 // rivals):
+    for name in names * (1250 // rivals):
         leader.send(name)
     leader.run_until(3000)  # the leader learns the cost of their calls
     before = {name: len(leader.latencies[name]) for name in names}
