@@ -106,6 +106,9 @@ async def test_two_browsers_and_five_programs_finish_a_game_while_an_eighth_play
 
         await local.apply(*manifests(assignment("mallory", publicKey=public_key)))
         await device.open(links["mallory"])
+        await device.shows(PROMPT, "revoked", "new link")
+        (new_ticket,) = (await share(local, "--player", "mallory"))["tickets"]
+        await device.open(new_ticket["link"])
         await device.shows("#sight-title", "mallory")
 
         keys.save(signer("cy"), tmp_path / "cy.pem")
