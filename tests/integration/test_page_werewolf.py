@@ -113,6 +113,7 @@ async def test_two_browsers_and_five_programs_finish_a_game_while_an_eighth_play
 
         keys.save(signer("cy"), tmp_path / "cy.pem")
         await device.open(links["cy"])
+        await device.shows("#key-file-form")
         await device.give("#key-file-form input", tmp_path / "cy.pem")
         await device.click("#key-file-form button")
         await device.shows("#view", roles["cy"])
