@@ -27,6 +27,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.metrics import Metrics
 from agentworld_node.players.issuer_keys import IssuerKeys
+from agentworld_node.revoked_tokens import BanWatch
 
 log = logging.getLogger(__name__)
 
@@ -59,6 +60,7 @@ class AccessFile:
         self._load_problem = ""
         self._file = WatchedFile(str(path), read_access_policy, initial=read_access_policy(path), on_change=self._apply)
         self._load_certificate(self.policy.tls)
+        self.bans = BanWatch(lambda: self.policy)
         self.issuer_keys = IssuerKeys(lambda: self.policy.players)
 
     @property
