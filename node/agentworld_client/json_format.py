@@ -6,9 +6,10 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_core.codec import encode
+from agentworld_core.codec import decode_value, encode
+from agentworld_core.errors import MalformedEncoding
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
+from agentworld_core.messages import ActionEnvelope, BlockBundle, Receipt, WorldEvent
 
 _JSON_SCALARS = frozenset({str, int, float, bool, type(None)})
 
@@ -31,6 +32,14 @@ def document(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {key: document(item) for key, item in value.items()}
     return value
+
+
+def payload_document(action: ActionEnvelope) -> Any:
+    """Return an action's payload as JSON. An agent can sign any bytes, so one that is not valid CBOR becomes hex."""
+    try:
+        return document(decode_value(action.payload_cbor))
+    except MalformedEncoding:
+        return action.payload_cbor.hex()
 
 
 def receipt_document(receipt: Receipt) -> dict[str, Any]:
