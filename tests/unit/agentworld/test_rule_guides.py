@@ -74,7 +74,7 @@ def test_quick_start_gives_the_documented_results():
 
 
 @pytest.mark.usefixtures("lake")
-@pytest.mark.parametrize("name", re.findall(r"def (test_\w+)", TESTING))
+@pytest.mark.parametrize("name", re.findall(r"def (test_(?!the_recorded)\w+)", TESTING))  # see test_debug.py
 def test_example_test_passes(name):
     namespace = {}
     exec(example(TESTING, name), namespace)
