@@ -18,7 +18,7 @@ from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError, VerificationFailed, is_read_failure
 from agentworld_client.events import module_state
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document
+from agentworld_client.json_format import document, payload_document
 from agentworld_client.source import WorldSource
 from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.codec import decode, decode_value
@@ -69,6 +69,7 @@ class Inspector:
             **document(block),
             "actions": [
                 {name: getattr(action, name) for name in ("action_id", "actor_id", "action_kind", "nonce")}
+                | {"payload": payload_document(action)}
                 for action in bundle.batch.actions
             ],
             "certificate": document(bundle.certificate),
@@ -187,7 +188,8 @@ class Inspector:
         action = bundle.batch.actions[receipt.position] if receipt.position < len(bundle.batch.actions) else None
         if action is not None and action.action_id == action_id:
             proof.append("the action is at this position in the batch that the block references")
-        return {"status": "committed", **document(receipt), "action": document(action), "proof": proof}
+        described = None if action is None else document(action) | {"payload": payload_document(action)}
+        return {"status": "committed", **document(receipt), "action": described, "proof": proof}
 
     async def snapshot(self, name: str) -> dict[str, Any]:
         """Return the verified manifest of a snapshot. ``name`` is its height or the content hash of its manifest."""
