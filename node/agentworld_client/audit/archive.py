@@ -1,21 +1,25 @@
 """Read an archive file as a source of blocks, blobs and membership directories.
 
-Opening an archive scans the header of every entry, but reads only the small documents. A block is read on demand,
-together with its journal and receipts, which must have the hashes that the block references. Signatures and links are
-left to the verifier.
+Opening an archive reads only the small documents. Without a usable index beside it, that also scans the header of every
+entry. A block is read on demand, together with its journal and receipts, which must have the hashes that the block
+references. Signatures and links are left to the verifier.
 """
 
 from __future__ import annotations
 
 import array
 import asyncio
+import logging
+import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
 from agentworld_client.audit.archive_engine import read_engine_note
 from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveEntries, check_exported
-from agentworld_client.audit.checkpoint import prove_genesis
+from agentworld_client.audit.archive_index import ArchiveIndex, IndexUnusable, index_path, is_index
+from agentworld_client.audit.checkpoint import ListsSnapshots, prove_genesis
 from agentworld_client.errors import is_read_failure
 from agentworld_client.source import Tip, WorldSource
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound
@@ -42,6 +46,8 @@ from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Gene
 
 __all__ = ["BATCH_BYTES", "BLOCK_LIMIT", "DOCUMENT_LIMIT", "RECEIPTS_LIMIT", "ArchiveSource"]
 
+_log = logging.getLogger(__name__)
+
 DOCUMENT_LIMIT = 4 * 1024 * 1024
 BLOCK_LIMIT = 16 * 1024 * 1024
 RECEIPTS_LIMIT = 64 * 1024 * 1024
@@ -49,7 +55,7 @@ RECEIPTS_LIMIT = 64 * 1024 * 1024
 BATCH_BYTES = 16 * 1024 * 1024
 
 
-class ArchiveSource:
+class ArchiveSource(ListsSnapshots):
     """An open archive as a ``WorldSource``. Use it as a context manager.
 
     ``engine`` names the engine that replayed the blocks at the export, or is empty if unknown. It is not signed.
@@ -63,15 +69,22 @@ class ArchiveSource:
             self._file: BinaryIO = path.open("rb")
         except OSError as error:
             raise InvalidField(f"cannot be read: {error.strerror}", field="archive", value=path) from error
-        self._offsets = array.array("Q")
+        self._index_path = index_path(path)
+        self._index: ArchiveIndex | None = None
+        self._offsets: array.array[int] | None = None
+        self._recent_height = 1
         self._recent_blobs: dict[str, bytes] = {}
         self._snapshot: dict[str, bytes] | None = None
         self._snapshot_offset = 0
         try:
             check_exported(self._file, path)
-            self._read_index()
+            self._read_front()
+            if is_index(self._index_path):
+                self._open_index()
+            else:
+                self._scan()
         except BaseException:
-            self._file.close()
+            self.close()
             raise
         self.engine = read_engine_note(path, block_hash=self.header.block_hash)
 
@@ -83,6 +96,7 @@ class ArchiveSource:
 
     def close(self) -> None:
         """Close the archive file."""
+        self._close_index()
         self._file.close()
 
     async def genesis(self) -> Genesis:
@@ -112,11 +126,19 @@ class ArchiveSource:
         raise NotFound("not found in the archive", field="block", value=block)
 
     async def height_of_action(self, action_id: str) -> int | None:
-        """Scan the archive for an action and return the height of its block. Raise NotFound if it is not there."""
+        """Return the height of the block that contains an action. Raise NotFound if it is not there."""
         check_hash(action_id, field="action_id")
+        if self._index is not None:
+            with self._falling_back_to_scan():
+                height = self._index.height_of_action(action_id)
+                if height is None:
+                    remedy = f"check the ID, or delete {self._index_path} to search every block"
+                    raise NotFound("not found in the archive", field="action_id", value=action_id, remedy=remedy)
+                if not 1 <= height <= self.header.height or not self._has_action(height, action_id):
+                    raise IndexUnusable(f"block {height} does not contain action {action_id}")
+                return height
         for height in range(1, self.header.height + 1):
-            bundle, _ = self._read_block(height)
-            if any(action.action_id == action_id for action in bundle.batch.actions):
+            if self._has_action(height, action_id):
                 return height
         raise NotFound("not found in the archive", field="action_id", value=action_id)
 
@@ -130,18 +152,32 @@ class ArchiveSource:
     async def blob(self, content_hash: str) -> bytes:
         """Return the blob with a content hash, or raise NotFound.
 
-        Blobs of the snapshot and of the most recently read blocks are cached. Any other blob takes a linear scan.
+        Blobs of the snapshot and of the most recently read blocks are cached. Any other blob that is not in the index
+        takes a scan, which starts at those blocks.
         """
         check_hash(content_hash, field="hash")
-        data = self._recent_blobs.get(content_hash) or self._snapshot_blobs().get(content_hash)
+        data = self._recent_blobs.get(content_hash)
+        if data is None and self._index is not None:
+            with self._falling_back_to_scan():
+                data = self._index.blob(content_hash)
+        data = data or self._snapshot_blobs().get(content_hash)
         if data is not None:
             return data
-        for height in range(1, self.header.height + 1):
+        for height in _heights_around(self._recent_height, last=self.header.height):
             _, blobs = self._read_block(height)
             if content_hash in blobs:
                 self._recent_blobs = blobs
                 return blobs[content_hash]
         raise NotFound("blob not found in the archive", field="hash", value=content_hash)
+
+    def snapshot_before(self, height: int) -> int:
+        """Return the height of the latest snapshot in the archive or its index at or below ``height``, or 0."""
+        if height >= self.header.snapshot_height:
+            return self.header.snapshot_height
+        if self._index is not None and height > 0:
+            with self._falling_back_to_scan():
+                return self._index.snapshot_before(height, interval=self._genesis.parameters.snapshot_interval)
+        return 0
 
     def check_rest(self, chain: ChainLinks) -> None:
         """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.
@@ -151,6 +187,7 @@ class ArchiveSource:
         header = self.header
         if chain.height != header.height:
             return
+        self._scan()
         if (header.block_hash, header.state_root) != (chain.block_hash, chain.state_root):
             raise ArchiveDamaged("does not match the last block", entry=HEADER_NAME, height=header.height)
         if [entry.directory for entry in chain.directories] != self._directories:
@@ -170,8 +207,8 @@ class ArchiveSource:
         if restored.state_root != bundle.block.state_root:
             raise ArchiveDamaged("does not match the block's state root", entry="snapshot", height=height)
 
-    def _read_index(self) -> None:
-        """Read the header, genesis and directories, and record the file offsets of the blocks and the snapshot."""
+    def _read_front(self) -> None:
+        """Read the header and the genesis."""
         entries = ArchiveEntries(self._file)
         check_format(entries.take(HEADER_NAME, limit=DOCUMENT_LIMIT))
         entries.offset = 0
@@ -183,35 +220,74 @@ class ArchiveSource:
         if (actual_hash, self._genesis.world_id) != (self.header.genesis_hash, self.header.world_id):
             raise ArchiveDamaged("does not match the archive header", entry=GENESIS_NAME, cause_code="hash_mismatch")
         prove_genesis(self._genesis)
-        self._index_blocks(entries)
+        self._blocks_start = entries.offset
+
+    def _open_index(self) -> None:
+        with self._falling_back_to_scan():
+            size = os.fstat(self._file.fileno()).st_size
+            self._index = ArchiveIndex(self._index_path, self.header, archive_bytes=size)
+            self._index.check_archive()
+            self._read_back(self._index.end_of_block(self.header.height))
+            if not self._directories:
+                raise IndexUnusable("it has a wrong offset for the membership directories")
+
+    def _close_index(self) -> None:
+        if self._index is not None:
+            self._index.close()
+            self._index = None
+
+    @contextmanager
+    def _falling_back_to_scan(self) -> Iterator[None]:
+        """Stop using the index if a read through it fails, and continue after the ``with`` block.
+
+        The caller then reads without the index, so a wrong index is never reported as damage of the archive.
+        """
+        try:
+            yield
+        except (IndexUnusable, ArchiveDamaged) as error:
+            self._scan()
+            _log.warning("ignoring %s: %s; export the archive again for a new index", self._index_path, error)
+
+    def _scan(self) -> array.array[int]:
+        """Stop using the index, and check the order of all entries once. Return the offset after each height."""
+        self._close_index()
+        if self._offsets is None:
+            offsets = self._scan_blocks()
+            self._read_back(offsets[-1])
+            self._offsets = offsets
+        return self._offsets
+
+    def _read_back(self, offset: int) -> None:
+        """Read the directories, which start at ``offset``, and record the offset of the snapshot."""
+        entries = ArchiveEntries(self._file)
+        entries.offset = offset
         self._directories = list(self._read_directories(entries))
         snapshot_height = self.header.height - self.header.height % self._genesis.parameters.snapshot_interval
         if self.header.snapshot_height != snapshot_height:
             raise ArchiveDamaged(f"does not reference the snapshot at height {snapshot_height}", entry=HEADER_NAME)
         if snapshot_height:
-            self._snapshot_offset = entries.offset
+            self._snapshot, self._snapshot_offset = None, entries.offset
             while (name := entries.skip()) is not None:
                 if not name.startswith("snapshot/"):
                     raise ArchiveDamaged("is an unexpected entry", entry=name)
         elif entries.peek() is not None:
             raise ArchiveDamaged("is an unexpected trailing entry", entry=(entries.peek() or ("",))[0])
 
-    def _index_blocks(self, entries: ArchiveEntries) -> None:
-        """Skip over the block entries, check their order and number, and record the offset of each block."""
-        while True:
-            offset = entries.offset
-            entry = entries.peek()
-            if entry is None or not entry[0].startswith("blocks/"):
-                break
-            if entry[0] == block_name(len(self._offsets) + 1):
-                self._offsets.append(offset)
-            elif not self._offsets or not entry[0].startswith(block_name(len(self._offsets), "")[: -len(".cbor")]):
-                raise ArchiveDamaged("is out of order", entry=entry[0], height=len(self._offsets))
-            entries.skip()
-        if len(self._offsets) != self.header.height:
-            message = f"found {len(self._offsets)} blocks, but the header declares {self.header.height}"
-            raise ArchiveDamaged(message, entry="blocks", height=len(self._offsets) + 1)
-        self._blocks_end = entries.offset
+    def _scan_blocks(self) -> array.array[int]:
+        """Skip over the block entries, and check their order and number. Return the offset after each height."""
+        entries, offsets = ArchiveEntries(self._file), array.array("Q")
+        entries.offset = end = self._blocks_start
+        while (name := entries.skip()) is not None and name.startswith("blocks/"):
+            if name == block_name(len(offsets) + 1):
+                offsets.append(end)
+            elif not offsets or not name.startswith(block_name(len(offsets), "")[: -len(".cbor")]):
+                raise ArchiveDamaged("is out of order", entry=name, height=len(offsets))
+            end = entries.offset
+        if len(offsets) != self.header.height:
+            message = f"found {len(offsets)} blocks, but the header declares {self.header.height}"
+            raise ArchiveDamaged(message, entry="blocks", height=len(offsets) + 1)
+        offsets.append(end)
+        return offsets
 
     def _read_directories(self, entries: ArchiveEntries) -> Iterator[Directory]:
         epoch = 1
@@ -233,10 +309,22 @@ class ArchiveSource:
         self._recent_blobs = recent_blobs
         return tuple(bundles)
 
+    def _has_action(self, height: int, action_id: str) -> bool:
+        bundle, _ = self._read_block(height)
+        return any(action.action_id == action_id for action in bundle.batch.actions)
+
     def _read_block(self, height: int) -> tuple[BlockBundle, dict[str, bytes]]:
         """Read a block, and return it with its verified journal and receipt blobs by content hash."""
+        self._recent_height = height
+        if (index := self._index) is not None:
+            with self._falling_back_to_scan():
+                return self._read_entries(height, start=index.end_of_block(height - 1), end=index.end_of_block(height))
+        offsets = self._scan()
+        return self._read_entries(height, start=offsets[height - 1], end=offsets[height])
+
+    def _read_entries(self, height: int, *, start: int, end: int) -> tuple[BlockBundle, dict[str, bytes]]:
         entries = ArchiveEntries(self._file)
-        entries.offset = self._offsets[height - 1]
+        entries.offset = start
         bundle = entries.message(BlockBundle, block_name(height), limit=BLOCK_LIMIT, height=height)
         block = bundle.block
         if (block.world_id, block.height) != (self.header.world_id, height):
@@ -255,7 +343,6 @@ class ArchiveSource:
         for number, segment in enumerate(block.segments):
             read_blob(segment_name(height, number), segment.content_hash, SEGMENT_LIMIT)
         read_blob(block_name(height, "receipts"), block.receipts_root, RECEIPTS_LIMIT)
-        end = self._offsets[height] if height < len(self._offsets) else self._blocks_end
         if entries.offset != end:
             raise ArchiveDamaged("has more entries than the block references", entry=block_name(height), height=height)
         try:
@@ -303,6 +390,18 @@ class ArchiveSource:
         if entries.peek() is not None:
             raise ArchiveDamaged("is an unexpected trailing entry", entry=(entries.peek() or ("",))[0], height=height)
         return blobs
+
+
+def _heights_around(height: int, *, last: int) -> Iterator[int]:
+    """Yield the heights from 1 to ``last``, those nearest to ``height`` first."""
+    for distance in range(last):
+        yield from (near for near in (height - distance, height + distance + 1) if 1 <= near <= last)
+
+
+def ignore_archive_index(source: WorldSource) -> None:
+    """Make an archive check the order of all its entries, and stop using its index. Other sources are not affected."""
+    if isinstance(source, ArchiveSource):
+        source._scan()  # noqa: SLF001 - not a part of the public API
 
 
 def archive_engine_of(source: WorldSource) -> str:

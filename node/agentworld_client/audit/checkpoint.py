@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+
 from agentworld_client.errors import VerificationFailed, is_read_failure
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
@@ -11,6 +13,14 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot, check_genesis
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import BlockBundle, Directory, Genesis
+
+
+class ListsSnapshots(ABC):
+    """A source that knows which snapshots it has, and for which the search for a missing one would be slow."""
+
+    @abstractmethod
+    def snapshot_before(self, height: int) -> int:
+        """Return the height of the latest available snapshot at or below ``height``, or 0."""
 
 
 def is_missing(error: AgentWorldError) -> bool:
@@ -47,6 +57,8 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     """
     prove_genesis(genesis)
     snapshot_height = height - height % genesis.parameters.snapshot_interval
+    if isinstance(source, ListsSnapshots):
+        snapshot_height = source.snapshot_before(height)
     bundles = await source.blocks(snapshot_height, limit=1) if snapshot_height > 0 else ()
     if not bundles:
         return chain_from_genesis(genesis)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 from agentworld_client.audit.archive_engine import write_engine_note
 from agentworld_client.audit.archive_file import ArchiveWriter, new_file
+from agentworld_client.audit.archive_index import IndexWriter
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.source import Tip, WorldSource
 from agentworld_client.util.engine import engine_name
@@ -77,15 +79,16 @@ async def export(
 
     The same blocks and certificates always give the same bytes. ``trusted_genesis`` is the expected genesis hash, and
     ``sandbox`` runs the world's modules. ``progress`` is called with the current height and the target height.
-    A second file, with the additional suffix ``.engine``, names this machine's engine.
+    A second file, with the additional suffix ``.engine``, names this machine's engine. A long archive also gets a
+    file with the suffix ``.index``, with which any height is read quickly.
 
     Raises VerificationFailed for invalid data, NotAvailable if the source has not reached ``height``, and InvalidField
     if ``path`` exists or cannot be written. No file is left behind after an error.
     """
     genesis = await source.genesis()
-    with new_file(path) as file:
+    with new_file(path) as file, closing(IndexWriter(path)) as index:
         writer = ArchiveWriter(file)
-        exporter = _Exporter(writer)
+        exporter = _Exporter(writer, index)
         verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
         verifier.observe(exporter.write_block)
         tip = await _claimed_tip(source, height)
@@ -102,12 +105,15 @@ async def export(
         exporter.snapshot_height = header.snapshot_height
         writer.add(HEADER_NAME, encode(header))
         writer.add(GENESIS_NAME, encode(genesis))
+        index.start(header, end_offset=writer.size)
         await verifier.verify(source, up_to=last_height, progress=progress)
         verifier.check_tip(Tip(last_height, header.block_hash, header.state_root))
         for entry in verifier.chain.directories:
             writer.add(directory_name(entry.directory.epoch), encode(entry.directory))
         exporter.write_snapshot(genesis.world_id)
         archive_hash = writer.finish()
+        file.flush()  # if the disk is full, fail before the index appears
+        index.finish(header, archive_bytes=writer.size)
     return ExportReport(
         engine=engine_name(),
         engine_file=write_engine_note(path, engine_name(), block_hash=header.block_hash),
@@ -143,7 +149,8 @@ async def _claimed_tip(source: WorldSource, height: int | None) -> Tip | None:
 class _Exporter:
     """Writes replayed blocks to an archive, followed by a snapshot of the state after block ``snapshot_height``."""
 
-    def __init__(self, writer: ArchiveWriter):
+    def __init__(self, writer: ArchiveWriter, index: IndexWriter):
+        self._index = index
         self._writer = writer
         self._tree = Tree.empty()
         self.snapshot_height = 0
@@ -156,6 +163,7 @@ class _Exporter:
         for number, segment in enumerate(block.segments):
             self._writer.add(segment_name(height, number), blobs[segment.content_hash])
         self._writer.add(block_name(height, "receipts"), blobs[block.receipts_root])
+        self._index.add_block(bundle, execution.tree, end_offset=self._writer.size)
         if height == self.snapshot_height:
             self._tree = execution.tree
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.audit.archive import archive_engine_of
+from agentworld_client.audit.archive import archive_engine_of, ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_before, page_size, prove_genesis
 from agentworld_client.audit.key_changes import KeyChange, key_changes_of
 from agentworld_client.errors import VerificationFailed
@@ -220,6 +220,7 @@ class Verifier:
         Raises VerificationFailed with the first bad height and the failed check, and NotAvailable if the source has not
         reached ``up_to``.
         """
+        ignore_archive_index(source)  # the result must depend on the archive alone
         self._archive_engine = archive_engine_of(source)
         tip = await source.tip()
         announced = tip.height if tip is not None else 0

@@ -31,7 +31,8 @@ async def export(
 
     Every block is replayed, so only a valid history is exported. The archive is a plain, reproducible tar file: the
     same blocks and certificates always give the same hash. A second file, FILE.engine, names the WebAssembly engine
-    and the CPU architecture of this replay. Keep it beside the archive.
+    and the CPU architecture of this replay. A long archive also gets FILE.index, with which any height is read quickly.
+    Keep both beside the archive.
 
     Examples:
         agentworld export world.tar
