@@ -24,7 +24,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import consensus, failover, fleet, greedy, joining, mesa_peer, release, tls, town, wan
+from tests.bench import consensus, debugging, failover, fleet, greedy, joining, mesa_peer, release, tls, town, wan
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
@@ -41,6 +41,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "beats": consensus.measure_beats,
     "failover": failover.measure_failover,
     "join": joining.measure_join,
+    "debug": debugging.measure_debug,
     "mesa": mesa_peer.compare_with_mesa,
     "fleet": fleet.measure_fleet,
 }

@@ -7,25 +7,22 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import itertools
 import shutil
 import statistics
 import time
+from functools import partial
 from pathlib import Path
-from unittest import mock
 
-from agentworld_core.codec import decode, encode
+from agentworld_core.codec import decode
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.topology import NEW_WORLD
-from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.observer import Origin, observe
-from agentworld_node.storage.filesystem import File, FileSystem
+from tests.bench.histories import build_history
 from tests.bench.report import ROOT, Result
 from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions
-from tests.solo import solo_block
-from tests.unit.node.material import WORLD, make_genesis, signer
+from tests.unit.node.material import WORLD, make_genesis
 from tests.waiting import eventually
 
 HEIGHT = 100_000
@@ -73,38 +70,9 @@ async def join(origin: Origin, data_dir: Path, height: int) -> float:
 def prepare_history(cache_dir: Path, height: int) -> Path:
     """Return a directory with the genesis and the data of a world of this height. Build any blocks that are missing."""
     history_dir = cache_dir / f"bench-history-v{PARAMETERS.rules}-{height}"
-    genesis_file = history_dir / "genesis.cbor"
-    if not genesis_file.exists():
-        history_dir.mkdir(parents=True, exist_ok=True)
-        genesis_file.write_bytes(encode(make_genesis(["v0"], PARAMETERS)))
-    # This part is not measured, and syncing each block would only make it slower.
-    with (
-        mock.patch.object(File, "sync", _skip_sync),
-        mock.patch.object(FileSystem, "sync_dir", _skip_sync),
-        mock.patch.object(FileSystem, "synchronous", "OFF"),
-    ):
-        asyncio.run(_commit_blocks(history_dir / "data", decode(Genesis, genesis_file.read_bytes()), height))
+    create_genesis = partial(make_genesis, ["v0"], PARAMETERS)
+    build_history(history_dir, height, create_genesis=create_genesis, actions=plain_actions(), block_ms=1)
     return history_dir
-
-
-def _skip_sync(*_: object, **__: object) -> None:
-    """Do nothing. A Mock would record each of the calls."""
-
-
-async def _commit_blocks(data_dir: Path, genesis: Genesis, height: int) -> None:
-    """Execute, certify and store blocks of one action each, as the world's only validator would."""
-    ledger, validator_key = Ledger.open(data_dir, genesis), signer("v0")
-    try:
-        if ledger.height == height:
-            return
-        print(f"building blocks {ledger.height + 1:,} to {height:,} in {data_dir}", flush=True)
-        for action in itertools.islice(plain_actions(), ledger.height, height):
-            bundle, execution = solo_block(ledger.chain, [action], validator_key, time_ms=ledger.chain.time_ms + 1)
-            assert execution.receipts[0].ok, execution.receipts[0]
-            await ledger.apply(bundle, execution=execution)
-        await ledger.wait_until_idle()
-    finally:
-        ledger.close()
 
 
 if __name__ == "__main__":
