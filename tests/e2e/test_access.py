@@ -7,12 +7,8 @@ import contextlib
 import hashlib
 import http.client
 import json
-import os
 import re
-import shlex
 import socket
-import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -27,7 +23,8 @@ from agentworld_client.submit import Agent
 from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import token_digest
 from tests.authority import Authority
-from tests.e2e.kube import REPOSITORY, TIMEOUT_SECONDS, TOOL, Namespace, RunningWorld, wait_until, world
+from tests.e2e.kube import REPOSITORY, TIMEOUT_SECONDS, Namespace, RunningWorld, wait_until, world
+from tests.e2e.plugin import run_plugin
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.traefik import running_traefik
 from tests.e2e.traffic import Traffic, assert_each_once, commit
@@ -94,16 +91,7 @@ class Vault(RunningWorld):
             return response.status
 
     def plugin(self, *words: str) -> str:
-        """Run ``kubectl agentworld`` with no credentials but the cluster's kubeconfig, and return its output."""
-        kubectl = self.directory / "kubectl"
-        command = shlex.join([TOOL, "--name", self.namespace.cluster.name, "kubectl"])
-        kubectl.write_text(f'#!/bin/sh\nPATH={shlex.quote(os.environ["PATH"])} exec {command} "$@"\n')
-        kubectl.chmod(0o755)
-        environment = {**os.environ, "PATH": f"{self.directory}:{os.environ['PATH']}"}
-        arguments = [Path(sys.executable).with_name("kubectl-agentworld"), words[0], "-n", self.namespace.name]
-        result = subprocess.run([*arguments, *words[1:]], env=environment, capture_output=True, text=True, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
-        return result.stdout
+        return run_plugin(self.namespace, self.directory, *words)
 
     def public_text(self) -> str:
         """Return the logs of the operator and the nodes, the events, and all objects except Secrets."""

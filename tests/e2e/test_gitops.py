@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,7 +20,8 @@ from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, TOOL, VERSION, Body, Cluster, Namespace, signal_pod, wait_until
-from tests.e2e.town import MODULES, BackedUpTown, Town
+from tests.e2e.plugin import run_plugin
+from tests.e2e.town import HARVEST, MODULES, RULES, BackedUpTown, Town
 from tests.integration.buckets import serving
 
 FOLK = "app.kubernetes.io/name=folk"
@@ -80,6 +82,19 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
     row = town.namespace.kubectl("get", "worldmodule", "town", "--no-headers").split()
     assert {"True", status["version"], status["sourceHash"][:12], str(status["sinceHeight"])} <= set(row)
     assert status["builtBy"] == VERSION
+
+
+def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town: Town, tmp_path: Path) -> None:
+    rules = tmp_path / "town.py"
+    rules.write_text((town.repository / RULES).read_text().replace(HARVEST, f"breakpoint(); {HARVEST}"))
+    start = town.read("tip").height
+    town.harvest("debugged")
+    actions = [action for bundle in town.read("blocks", str(start)) for action in bundle.batch.actions]
+    work = next(action for action in actions if (action.actor_id, action.action_kind) == ("debugged", "town.work"))
+    words = ("run", "town", "--", "debug", work.action_id, str(rules))
+    shown = run_plugin(town.namespace, tmp_path, *words, text="p action.actor\ncontinue\n")
+    assert "(Pdb) 'debugged'" in shown
+    assert "the same as recorded" in shown
 
 
 def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network(town: Town) -> None:

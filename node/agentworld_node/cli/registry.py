@@ -13,6 +13,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "dev": "Run rules in a local world, and reload them on every save",
         "submit": "Submit an action",
         "inspect": "Show the state, rows, an agent or a block",
+        "debug": "Run a past action again, with prints and breakpoints",
         "follow": "Print events as they occur",
         "events": "Export past events as CSV or JSON",
         "time": "Pause, step or speed up a world",

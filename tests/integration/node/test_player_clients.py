@@ -146,6 +146,7 @@ async def test_the_cli_acts_reads_and_replaces_its_key_with_a_link(node):
     latest = json.loads(await run("submit", "agent.move", "to=[3,0]", "-o", "json"))
     assert latest["height"] > receipt["height"]
     assert "committed" in await run("inspect", "receipt", latest["action_id"])
+    assert "secrets that a player may not see" in await run("debug", latest["action_id"], code=1)
 
 
 async def test_mcp_serves_the_agent_of_the_token_across_a_change_of_its_key(node, tmp_path):

@@ -21,10 +21,11 @@ from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken
+from tests.unit.node.cli.commands.test_debug import run_debug
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/getting-started/town-tutorial.md").read_text(encoding="utf-8")
-FEAST, TEST = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+FEAST, TEST, FORAGE = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
 @pytest.fixture
@@ -141,6 +142,24 @@ def test_documented_feast_rule_and_its_test_work(town):
     assert world.rows("town", "people")["eve"]["goods"] == {"bread": 2}
     with pytest.raises(ActionNotTaken, match="you have no bread"):
         bob.act("town.feast")
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*IndexError")
+def test_documented_bug_is_found_and_fixed_with_the_recorded_draw(town):
+    rules = town / "town.py"
+    source = f"{rules.read_text(encoding='utf-8')}\n\n{FORAGE}"
+    rules.write_text(source, encoding="utf-8")
+    world = World([rules], fuel_limit=10_000_000)
+    bob = world.agent("bob")
+    failed = next(receipt for receipt in world.step([bob.action("town.forage") for _ in range(30)]) if not receipt.ok)
+    world.export(town / "town.tar")
+    words = (failed.action_id[:8], rules, "--source", town / "town.tar")
+    question, answer = re.search(r"\(Pdb\) (p .*)\n(.*)", PAGE).groups()
+    assert answer in run_debug(*words, "--pdb", text=f"{question}\ncontinue\n").stdout
+    fix = re.search(r"Change the line to `(.*?)`", PAGE)[1]
+    rules.write_text(source.replace("index = chance(len(GOODS))", fix), encoding="utf-8")
+    assert re.search(r"Now:\n.*", PAGE)[0] in run_debug(*words).stdout
 
 
 def test_the_tax_is_a_parameter(town):

@@ -12,11 +12,14 @@ import typer
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
 from agentworld_client.event_text import HIDDEN_KINDS
-from agentworld_client.events import build_table
+from agentworld_client.events import EventFilter, build_table
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.json_format import payload_document
 from agentworld_client.util.columns import as_fields
 from agentworld_core.errors import InvalidField
 from agentworld_core.terminal import visible
+from agentworld_core.world.events import ACTION_REJECTED
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, PlayerKey
@@ -25,6 +28,8 @@ from agentworld_node.cli.own_agent import connect_as_player
 
 _STANDARD_COLUMNS = ("height", "time_ms", "event")
 """The columns that every event has."""
+_ASSUMED_BLOCK_BYTES = 1024 * 1024
+"""This limits the number of blocks that are fetched at once."""
 _FORMULA_PREFIXES = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
 """Characters that make a spreadsheet evaluate a cell as a formula, even after leading whitespace."""
 
@@ -58,7 +63,8 @@ async def events(
     """Print past events as a table for a spreadsheet or notebook, and exit.
 
     Each event is one row with its height, time and name, and one column for each of its fields. If a field is itself
-    named height, time_ms or event, the standard column of that name gets the prefix world_.
+    named height, time_ms or event, the standard column of that name gets the prefix world_. If a KIND selects
+    action.rejected, those rows also have the ID, the kind and the payload of the action.
 
     In CSV, control characters are escaped, and text that a spreadsheet would evaluate as a formula is prefixed with an
     apostrophe. JSON output contains all text unchanged.
@@ -79,7 +85,10 @@ async def events(
         except GatewayError as denial:
             me = await connect_as_player(client, denial, key=key)
             all_rows = await _visible_rows(me, kinds or "*", start=start, last=last)
-    rows = [row for row in all_rows if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
+        else:
+            if kinds:  # This fetches blocks, which would slow down the export of all events.
+                await _add_rejected_actions(client, all_rows)
+    rows = [row for row in all_rows if kinds or _read_column(row, "event") not in HIDDEN_KINDS]
     if not rows:
         errors.print("[dim]no matching events in these blocks[/]")
     if output is TableFormat.json:
@@ -92,6 +101,28 @@ async def events(
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow(map(_csv_cell, names))
     writer.writerows([_csv_cell(row[name]) if name in row else "" for name in names] for row in rows)
+
+
+def _read_column(row: dict[str, Any], name: str) -> Any:
+    """Return the value of a standard column, which has a prefix if an event has a field of that name."""
+    return row.get(f"world_{name}", row.get(name))
+
+
+async def _add_rejected_actions(client: GatewayClient, rows: list[dict[str, Any]]) -> None:
+    """Add the action to each row of an ``action.rejected`` event. The event has only the actor and the reason."""
+    rejections: dict[int, list[dict[str, Any]]] = {}
+    for row in rows:
+        if _read_column(row, "event") == ACTION_REJECTED:
+            rejections.setdefault(_read_column(row, "height"), []).append(row)
+    if not rejections:
+        return
+    blocks = client.events(min(rejections), to=max(rejections), wanted=EventFilter((ACTION_REJECTED,)))
+    causes = {block["height"]: [event["caused_by"] for event in block["events"]] async for block in blocks}
+    async for bundle in fetch_ahead(client.block, rejections, size_of=lambda _height: _ASSUMED_BLOCK_BYTES):
+        actions = {action.action_id: action for action in bundle.batch.actions}
+        for row, cause in zip(rejections[bundle.block.height], causes[bundle.block.height], strict=True):
+            if action := actions.get(cause):
+                row.update(action_id=cause, action_kind=action.action_kind, payload=payload_document(action))
 
 
 async def _visible_rows(

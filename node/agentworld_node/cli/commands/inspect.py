@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
@@ -61,8 +62,9 @@ async def block(
         print_pairs(f"Block {document['height']}", [(name.replace("_", " "), document[name]) for name in _BLOCK_FIELDS])
         segment = ("content_hash", "from_event_id", "to_event_id", "size_bytes")
         print_rows(["Segment", "First event", "Last event", "Bytes"], _select_columns(document["segments"], *segment))
-        action = ("action_id", "actor_id", "action_kind", "nonce")
-        print_rows(["Action", "Actor", "Kind", "Nonce"], _select_columns(document["actions"], *action))
+        action = ("action_id", "actor_id", "action_kind", "nonce", "payload")
+        actions = [item | {"payload": value_text(_format_payload(item))} for item in document["actions"]]
+        print_rows(["Action", "Actor", "Kind", "Nonce", "Payload"], _select_columns(actions, *action))
         votes = document["certificate"]["votes"]
         print_rows(["Voter", "Key ID"], _select_columns(votes, "validator_id", "key_id"))
         if engine := document.get("archive_engine"):
@@ -279,6 +281,8 @@ async def receipt(
             document = await me.player.receipt(action_id) | {"proof": []}
     summary = {name: value for name, value in document.items() if name not in ("action", "proof")}
     action = {name: value for name, value in (document.get("action") or {}).items() if name in _ACTION_FIELDS}
+    if action:
+        action["payload"] = _format_payload(document["action"])
     pairs = [(name.replace("_", " "), value) for name, value in (*summary.items(), *action.items())]
     return _answer_with_proof(document, lambda: print_pairs("Receipt", pairs))
 
@@ -383,6 +387,11 @@ def _label_not_found(label: str) -> Iterator[None]:
         if error.field == "key":
             error.message = f"there is no {label}: {error.message}"
         raise
+
+
+def _format_payload(action: dict[str, Any]) -> str:
+    """Format an action's payload as JSON, even if it is a string, so that it cannot imitate another line."""
+    return json.dumps(action["payload"], ensure_ascii=False)
 
 
 def _format_value(value: Any) -> str:

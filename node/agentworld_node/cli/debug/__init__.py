@@ -1,0 +1,1 @@
+"""Helpers of ``agentworld debug``. The rules are run by ``agentworld.debugging``."""

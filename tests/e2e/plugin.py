@@ -1,0 +1,24 @@
+"""Run ``kubectl agentworld`` against the test cluster."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.e2e.kube import TOOL, Namespace
+
+
+def run_plugin(namespace: Namespace, directory: Path, *words: str, text: str = "") -> str:
+    """Run the plugin with no credentials but the cluster's kubeconfig and ``text`` as input, and return its output."""
+    kubectl = directory / "kubectl"
+    command = shlex.join([TOOL, "--name", namespace.cluster.name, "kubectl"])
+    kubectl.write_text(f'#!/bin/sh\nPATH={shlex.quote(os.environ["PATH"])} exec {command} "$@"\n')
+    kubectl.chmod(0o755)
+    environment = {**os.environ, "PATH": f"{directory}:{os.environ['PATH']}"}
+    arguments = [Path(sys.executable).with_name("kubectl-agentworld"), words[0], "-n", namespace.name, *words[1:]]
+    result = subprocess.run(arguments, env=environment, input=text, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
