@@ -16,6 +16,7 @@ from typing import Any
 from agentworld import Refused, Script
 from agentworld.native import NativeScript
 from agentworld.values import reading
+from agentworld_client.build_warnings import issue_warnings
 from agentworld_client.util.extras import how_to_install
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
@@ -43,6 +44,8 @@ def in_both(
     """
     native = _capture(here)
     module = _load_script_of(rule)
+    if module is not None:
+        issue_warnings(module.warnings)
     selector = None if module is None else module.selector_of(rule, given)
     if module is not None and selector is not None:
         call_input = {**given, "ctx": {"module_id": "rules", **given["ctx"], "rule": selector}}
@@ -78,7 +81,10 @@ class _LoadedScript:
         used = [path.parent / name for _, name, _ in files if name[0] != "<"]
         self._contents = {file: file.read_bytes() for file in used}
         self._scripts = scripts
-        self._memory, _ = scripts.run(module_id, files)
+        self._memory, kinds = scripts.run(module_id, files)
+        if not kinds["start"]:  # the file may be one part of a script that calls start() in another
+            kinds.pop("migrations", None)
+        self.warnings = scripts.find_warnings(module_id, files, kinds, functools.partial(scripts.call, self._memory))
         self._native = NativeScript(path, source)
         self.registry = self._native.script
 

@@ -10,14 +10,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from agentworld import MIGRATIONS_TABLE
+from agentworld.migrations import PROGRESS_KEY, SKIPPED_KEY
 from agentworld.values import encode_row
 from agentworld_client.util.numpy_values import to_builtin
+from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_id
 from agentworld_core.ledger.fork_state import FirstState, pack_state
+from agentworld_core.messages import GenesisModule, manifest_of
 from agentworld_core.world.modules.apply import change_rows
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_ROW_BYTES
+from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import RowRecord, RowTotals
 from agentworld_core.world.state import Meta, StateDraft, WorldRecord
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
@@ -39,6 +44,20 @@ def encode_tables(tables: Mapping[str, Any]) -> Tables:
         max_key_bytes = MAX_KEY_BYTES - len(RowRecord.key(module_id, f"{table}/"))
         encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
     return encoded
+
+
+def with_skipped_migrations(tables: Tables, modules: Iterable[GenesisModule]) -> Tables:
+    """Record the migrations that new worlds skip as finished. A module would take the given rows for old ones."""
+    progress: Tables = {}
+    owners = {module_id for (module_id, _), rows in tables.items() if rows}
+    for module in modules if owners else ():
+        module_id, state = str(manifest_of(module, "modules")["module_id"]), initial_state(module.code)
+        if module_id in owners and SKIPPED_KEY.encode() in state:  # the state of a compiled module need not be CBOR
+            start = decode_value(state)
+            if isinstance(start, dict) and SKIPPED_KEY in start:
+                row = encode_row("row", {"done": start[SKIPPED_KEY], "next": {}})
+                progress[module_id, MIGRATIONS_TABLE] = {PROGRESS_KEY: row}
+    return progress | tables
 
 
 def create_first_state(tables: Tables, time_ms: int) -> FirstState | None:

@@ -2,11 +2,18 @@
 
 The progress is stored in a row of the module. It therefore changes atomically with the data that it describes, and a
 fork or a rollback carries both along. This file is also compiled into rule modules.
+
+A module cannot see whether its world is new, and the state of an old world may equal the new initial state by chance.
+The initial state therefore names the migrations that it does not need. The kernel stores it only for a module without a
+state, and the first call moves the names to the progress row. That call may be one of a later version of the script,
+which then runs only the migrations that were added since.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+
+from agentworld.values import page
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -14,17 +21,27 @@ if TYPE_CHECKING:
 
     from agentworld import Rows
 
-_KEY = "progress"
+PROGRESS_KEY = "progress"
+SKIPPED_KEY = "__skipped_migrations__"  # agentworld_client.events.module_state hides it
 
 
 class Migration:
     """A declared migration. It converts the state if ``table`` is None, and otherwise each row of that table."""
 
-    def __init__(self, name: str, function: Callable[..., Any], table: Rows | None, batch: int) -> None:
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        table: Rows | None,
+        batch: int,
+        *,
+        in_new_worlds: bool | None = None,
+    ) -> None:
         self.name = name
         self.function = function
         self.table = table
         self.batch = batch
+        self.in_new_worlds = in_new_worlds
 
 
 class Migrations:
@@ -42,6 +59,35 @@ class Migrations:
         for name in names:
             if names.count(name) > 1:
                 raise ValueError(f"two migrations have the name {name}; rename one of them")
+
+    def check_start(self, start: Any) -> None:
+        """Raise ValueError if the initial state cannot hold the names of the skipped migrations."""
+        if self._skipped_names() and not isinstance(start, dict):
+            raise ValueError("in_new_worlds=False needs a dict in start(); let the migration check the state instead")
+
+    def mark(self, start: Any) -> None:
+        """Add the names of the migrations that new worlds skip to the initial state."""
+        if self._skipped_names() and isinstance(start, dict):
+            start[SKIPPED_KEY] = self._skipped_names()
+
+    def _skipped_names(self) -> list[str]:
+        return [migration.name for migration in self.declared if migration.in_new_worlds is False]
+
+    def unmark(self, state: Any) -> Any:
+        """Remove the names that ``mark`` has added from a state, and return them, or None if it has none."""
+        return state.pop(SKIPPED_KEY, None) if isinstance(state, dict) else None
+
+    def skip_marked(self, state: Any, module_id: str) -> None:
+        """Record the migrations that an initial state does not need as finished."""
+        names = self.unmark(state)
+        if not names:
+            return
+        # A module that had only rows gets the initial state with its upgrade, but its rows still have the old shape.
+        has_rows = page(f"row/{module_id}/", f"row/{module_id}0", 128)
+        for migration in self.declared:
+            is_needed = has_rows and (migration.table is not None or not state)
+            if migration.name in names and not is_needed and migration.name not in self._progress()["done"]:
+                self._finish(migration)
 
     def pending(self) -> Migration | None:
         """Return the first migration that has not finished, or None."""
@@ -73,7 +119,7 @@ class Migrations:
         for key, _ in batch[: migration.batch]:
             self._migrate_row(migration.function, state, table, key)
         if len(batch) > migration.batch:
-            self._progress_table[_KEY] = progress
+            self._progress_table[PROGRESS_KEY] = progress
             progress["next"][migration.name] = batch[-1][0]
         else:
             self._finish(migration)
@@ -97,9 +143,9 @@ class Migrations:
 
     def _progress(self) -> dict[str, Any]:
         """Return the finished migrations under ``done``, and the next key of each unfinished one under ``next``."""
-        return self._progress_table.get(_KEY) or {"done": [], "next": {}}
+        return self._progress_table.get(PROGRESS_KEY) or {"done": [], "next": {}}
 
     def _finish(self, migration: Migration) -> None:
-        progress = self._progress_table[_KEY] = self._progress()
+        progress = self._progress_table[PROGRESS_KEY] = self._progress()
         progress["done"].append(migration.name)
         progress["next"].pop(migration.name, None)

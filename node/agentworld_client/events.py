@@ -235,6 +235,9 @@ def _dotted_prefixes(name: str) -> tuple[str, ...]:
 def module_state(data: bytes) -> Value:
     """Decode the stored state of a module as CBOR. Return the bytes unchanged if they are not CBOR."""
     try:
-        return decode_value(data)
+        state = decode_value(data)
     except MalformedEncoding:
         return data
+    if isinstance(state, dict):
+        state.pop("__skipped_migrations__", None)  # see agentworld.migrations; rules do not see it either
+    return state

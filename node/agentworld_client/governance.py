@@ -7,20 +7,20 @@ trust this client: it validates each action when it executes it.
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from agentworld_client.agent import ConnectedAgent, commit, refusal_error
 from agentworld_client.errors import ActionNotTaken
+from agentworld_client.event_names import suggest_event
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField, NotFound, TimedOut
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
+from agentworld_core.world.events import is_unknown_kernel_event
 from agentworld_core.world.modules.apply import MAX_ARTIFACT_BYTES, split_artifact
 from agentworld_core.world.modules.change_sets import parse_changes
 from agentworld_core.world.modules.governance import (
@@ -277,8 +277,7 @@ def unknown_event_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[s
     warnings = []
     for manifest, stage, kind in _subscribed_kinds(manifests):
         if stage == POST_EVENT and is_unknown_kernel_event(kind):
-            similar = difflib.get_close_matches(kind, EVENT_KINDS, 1)
-            message = f"unknown event {kind}" + (f"; did you mean {similar[0]}?" if similar else "")
+            message = f"unknown event {kind}; did you mean {suggest_event(kind)}?"
             warnings.append(_warning(manifest, message))
     return warnings
 

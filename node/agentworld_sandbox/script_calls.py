@@ -42,7 +42,7 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
     bindings = _count_bindings(tree)
     imported = _imported_spellings(tree, function)
     spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
-    constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
+    constants = {name: value for name, value in string_constants(tree) if bindings[name] == 1}
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
             yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
@@ -103,7 +103,7 @@ def _count_bindings(tree: ast.Module) -> Counter[str]:
     return bindings
 
 
-def _string_constants(tree: ast.Module) -> Iterator[tuple[str, str]]:
+def string_constants(tree: ast.Module) -> Iterator[tuple[str, str]]:
     """Yield the name and the value of each top-level assignment of a string literal."""
     for node in tree.body:
         match node:

@@ -13,6 +13,7 @@ import json
 import zlib
 from collections.abc import Mapping
 
+from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS
 from agentworld_client.governance import manifest_for
 from agentworld_control.modules.provenance import release_of
 from agentworld_core.codec import Value, decode_value, encode_value
@@ -49,6 +50,7 @@ class BuiltModule:
     code: bytes
     manifest: dict[str, Value]
     is_script: bool = False
+    warnings: tuple[str, ...] = ()
 
     @property
     def module_id(self) -> str:
@@ -82,6 +84,8 @@ def encode_build_output(result: BuiltModule | BuildFailed) -> str:
         document = {"error": str(result)[-MAX_ERROR_LENGTH:].encode(errors="replace").decode()}
     else:
         document = {"code": result.code, "manifest": result.manifest, "is_script": result.is_script}
+        if result.warnings:
+            document["warnings"] = [*result.warnings]
     text = base64.b64encode(zlib.compress(encode_value(document)))
     lines = [_PREFIX + text[start : start + _LINE_LENGTH] + b"\n" for start in range(0, len(text), _LINE_LENGTH)]
     return b"".join(lines).decode()
@@ -118,9 +122,15 @@ def _parse_result(text: bytes) -> BuiltModule | BuildFailed:
     match decode_value(data, limit=_MAX_RESULT_BYTES):
         case {"error": str(message)}:
             return BuildFailed(message[-MAX_ERROR_LENGTH:])
-        case {"code": bytes(code), "manifest": dict(manifest), "is_script": bool(is_script)}:
-            return BuiltModule(code, manifest_for(code, manifest), is_script)
+        case {"code": bytes(code), "manifest": dict(manifest), "is_script": bool(is_script), **rest}:
+            return BuiltModule(code, manifest_for(code, manifest), is_script, _parse_warnings(rest.get("warnings", [])))
     raise ValueError("it is neither a module nor an error")
+
+
+def _parse_warnings(value: Value) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+        raise ValueError("its warnings are not a list of strings")
+    return tuple(str(item)[:MAX_WARNING_LENGTH] for item in value[:MAX_WARNINGS])
 
 
 def check_module_id(module: BuiltModule, module_id: str) -> BuiltModule:

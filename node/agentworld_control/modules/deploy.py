@@ -59,13 +59,14 @@ async def deploy_module(
             client, module, revision=revision, checkpoint=parse_checkpoint(checkpoint), known_version=known_version
         )
         if lost is not None:
-            await save_build(lost)
-            module = lost
+            module = replace(lost, warnings=module.warnings)
+            await save_build(module)
     target = Target(module_id=module.module_id, module=module)
     revision = f"{module.manifest['wasm_hash']!s}/{revision}"
-    return await _converge(
+    state = await _converge(
         client, target, signers=signers, manual=manual, revision=revision, stored=checkpoint, save=save, prefix=prefix
     )
+    return replace(state, build_warnings=module.warnings)
 
 
 async def deactivate_module(

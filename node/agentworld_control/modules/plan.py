@@ -48,6 +48,7 @@ class Deployment(Instructions):
     built_by: str = ""
     proposal: int = 0
     for_clients: tuple[str, ...] = ()
+    build_warnings: tuple[str, ...] = ()  #: about the desired source, which may not be active yet
     needs_download: bool = False  #: whether the commands need the built module
     detail: str = ""  #: the cause of a refusal or rejection
     code: str = ""  #: the error code of that cause

@@ -78,6 +78,7 @@ def module_fields(
             "progressDeadline": None if wait is None else wait.deadline,
             "proposal": outcome.proposal or None,
             "forClients": list(outcome.for_clients) or None,
+            "buildWarnings": list(outcome.build_warnings) or None,
             "missingSignatures": list(outcome.missing_signatures) or None,
         }
         if outcome.reason == conditions.ACTIVE:
@@ -88,6 +89,8 @@ def module_fields(
         fields = _active_fields(module.version, module.since_height, previous)
     else:
         fields = {name: previous.get(name) for name in ("version", "sourceHash", "builtBy", "sinceHeight")}
+    if isinstance(outcome, Blocked) and outcome.reason not in (conditions.BUILDING, conditions.BUILD_FAILED):
+        fields["buildWarnings"] = previous.get("buildWarnings")  # a paused or unreachable world has fixed nothing
     return {name: value for name, value in fields.items() if value is not None}
 
 

@@ -518,6 +518,9 @@ class WorldModuleStatus:
     #: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown` for a release
     #: that is newer than the operator, and not set for other WebAssembly.
     built_by: Annotated[str, text(64)] = ""
+    #: Probable mistakes that the build has found in the Python source, each with its file, line and remedy. They do not
+    #: stop the deployment. At most 16 are listed.
+    build_warnings: Annotated[tuple[str, ...], items(text(1024), 16)] = ()
     since_height: Number = None  #: Height of the block since which the version has been active.
     #: Time by which the change must reach the gateways, or else Stalled becomes True. Only set during that wait.
     progress_deadline: Time = ""

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from agentworld_client.build_warnings import BuildWarning
 from agentworld_client.compiled_modules import MANIFEST, find_manifest, is_script
 from agentworld_client.util.os_errors import reason_of
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
@@ -45,13 +46,16 @@ def build_directory(directory: Path, entry: str, parameters: Mapping[str, object
         if manifest is None:
             own_manifest = file.with_suffix(".json").name
             raise BuildFailed(f"{entry} has no manifest", remedy=f"add {own_manifest} or {MANIFEST} to the source")
+    warnings: list[BuildWarning] = []
     try:
         # Kubernetes sorts the keys of maps. Sorting them here gives the same code from a local manifest.
-        module = read_module(file, parameters=json.loads(json.dumps(dict(parameters), sort_keys=True)))
+        module = read_module(
+            file, parameters=json.loads(json.dumps(dict(parameters), sort_keys=True)), report=warnings.extend
+        )
     except AgentWorldError as error:
         message = str(error).replace(f"{directory}{os.sep}", "")
         if manifest is not None:
             message = message.replace("--manifest", manifest.name)
         names_file = any(name in message for name in names)
         raise BuildFailed(message if names_file else f"{entry}: {message}") from error
-    return BuiltModule(module.code, module.manifest, is_script(file))
+    return BuiltModule(module.code, module.manifest, is_script(file), tuple(map(str, warnings)))

@@ -111,6 +111,7 @@ class ModuleState:
     since_height: int = 0
     proposal: int = 0
     for_clients: tuple[str, ...] = ()
+    build_warnings: tuple[str, ...] = ()
     missing_signatures: tuple[str, ...] = ()
     failure: str = ""
     """The message about the failing rules of the active code; empty if none are known."""
@@ -183,6 +184,7 @@ def build_module_state(name: str, module_id: str, *, status: Mapping[str, Any]) 
         source_hash=status.get("sourceHash", ""),
         built_by=status.get("builtBy", ""),
         for_clients=tuple(status.get("forClients", ())),
+        build_warnings=tuple(status.get("buildWarnings", ())),
         failure=degraded["message"] if degraded.get("status") == reasons.TRUE else "",
     )
 
@@ -263,9 +265,10 @@ class WorldState:
         return [str(key) for key in self.agent_keys if key.phase == "Active" and not key.registered]
 
     def describe_warnings(self) -> list[str]:
-        """Return the warnings about builds that lack a security fix, and about keys that were used before."""
+        """Return the warnings about source code, about builds that lack a security fix, and about reused keys."""
         modules = [item for item in self.modules if item.warning]
         lines = [f"{reasons.SECURITY_FIX_MISSING}: WorldModule {item.name}: {item.warning}" for item in modules]
+        lines += [f"WorldModule {item.name}: {text}" for item in self.modules for text in item.build_warnings]
         keys = [item for item in self.agent_keys if item.warning]
         return lines + [f"{reasons.KEY_REUSED}: AgentKey {item.name}: {item.warning}" for item in keys]
 

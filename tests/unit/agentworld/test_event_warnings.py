@@ -124,7 +124,7 @@ def test_a_rule_for_an_impossible_kind_builds_with_a_warning(decorator, text_sna
     with pytest.warns(UserWarning, match="^@on") as caught:
         build_script("town.py", source.encode())
     assert str(caught[0].message) == text_snapshot
-    assert [(one.filename, one.lineno) for one in caught] == [("town.py", 1 if "+" in decorator else 3)]
+    assert [(one.filename, one.lineno) for one in caught] == [("town.py", 3)]
 
 
 def test_rule_for_an_unknown_kernel_event_builds_with_a_warning(text_snapshot):

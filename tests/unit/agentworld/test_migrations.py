@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import runpy
 
 import pytest
@@ -175,3 +176,88 @@ def endless(state):
     monkeypatch.setattr(testing, "MAX_MIGRATION_CALLS", 3)
     with pytest.raises(AssertionError, match=r"endless .* 3 calls"):
         call(bank["endless"], {})
+
+
+SHOP = """\
+from agentworld import migration, on, rows, start, view
+items = rows("items")
+{migrations}
+start({start})
+
+@on("shop.add")
+def add(state, action):
+    items["hat"] = 3
+
+@on("shop.read")
+def read(state, action):
+    return [state, items.copy()]
+
+@view
+def see(state, agent):
+    return state
+"""
+CENTS = """\
+@migration("fee", in_new_worlds=False)
+def fee(state):
+    state["fee"] *= 100
+
+@migration("prices", items, in_new_worlds=False)
+def prices(state, key, price):
+    return price * 100
+"""
+RENAME = '@migration("toll", in_new_worlds=False)\ndef toll(state):\n    state["toll"] = state.pop("fee")\n'
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    @functools.cache
+    def write(start, migrations=""):
+        path = tmp_path_factory.mktemp("shop") / "shop.py"
+        path.write_text(SHOP.format(start=start, migrations=migrations))
+        return path
+
+    return write
+
+
+def read_shop(world):
+    world.step(ms=2000)
+    return world.agent("ada").act("shop.read").results["shop"]
+
+
+@pytest.mark.parametrize("mode", [{}, {"native": True}, {"fast": True}], ids=["sandbox", "native", "fast"])
+def test_only_old_data_is_converted_by_migrations_that_new_worlds_skip(shop, mode):
+    create = functools.partial(World, strict=True, **mode)
+    cents, renamed = shop('{"fee": 200}', CENTS), shop('{"toll": 200}', CENTS + RENAME)
+    new = create(cents)
+    assert new.module_state("shop") == {"fee": 200}
+    assert read_shop(new.fork("never-called", renamed)) == [{"toll": 200}, {}]
+    assert "skipped" not in str(new.view(new.agent("ada")))
+    new.agent("ada").act("shop.add")
+    assert read_shop(new) == [{"fee": 200}, {"hat": 3}]
+    assert read_shop(new.fork("called", renamed)) == [{"toll": 200}, {"hat": 3}]
+    assert read_shop(create(cents, rows={"shop.items": {"hat": 300}})) == [{"fee": 200}, {"hat": 300}]
+
+    unwritten = create(shop('{"fee": 200}'))  # its state equals the new start by chance
+    assert read_shop(unwritten.fork("one", cents)) == [{"fee": 20000}, {}]
+    assert read_shop(unwritten.fork("two", renamed)) == [{"toll": 20000}, {}]
+    only_rows = create(shop("{}"))
+    only_rows.agent("ada").act("shop.add")
+    assert read_shop(only_rows.fork("rows", cents)) == [{"fee": 200}, {"hat": 300}]
+
+
+def test_a_script_without_a_state_converts_old_rows_in_a_plain_migration(shop):
+    new = shop("{}", '@migration("cap", in_new_worlds=False)\ndef cap(state):\n    items["cap"] = items.pop("hat")')
+    assert read_shop(World(new, native=True, strict=True)) == [{}, {}]
+    old = World(shop("{}"), native=True, strict=True, rows={"shop.items": {"hat": 3}})
+    assert read_shop(old.fork("new", new)) == [{}, {"cap": 3}]
+
+
+def test_call_runs_a_migration_that_new_worlds_skip(tmp_path, monkeypatch):
+    script = import_script(tmp_path / "shop.py", SHOP.format(start={"fee": 200}, migrations=CENTS), monkeypatch)
+    assert call(script["fee"], {"fee": 200}).state == {"fee": 20000}
+
+
+def test_in_new_worlds_is_rejected_where_it_cannot_work():
+    for start, migrations in (([200], CENTS), ({}, CENTS.replace("False", '"no"'))):
+        with pytest.raises(InvalidField, match="in_new_worlds"):
+            build_script("shop.py", SHOP.format(start=start, migrations=migrations).encode())

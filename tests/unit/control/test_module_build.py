@@ -84,3 +84,10 @@ def test_the_source_hash_covers_all_inputs_but_not_their_order() -> None:
     inputs = [(TOWN, "a", {}), (TOWN, "b", {}), (COUNTER, "a", {}), (TOWN, "a", {"A": 1}), (TOWN, "a", {"A": True})]
     assert len({source_hash(*item) for item in inputs}) == len(inputs)
     assert source_hash(dict(reversed(TOWN.items())), "a", {}) == source_hash(TOWN, "a", {})
+
+
+def test_the_warnings_in_a_log_are_limited_and_validated() -> None:
+    log = encode_build_output(BuiltModule(CODE, MANIFEST, warnings=("x" * 2000,) * 20))
+    assert decode_build_output(log, "counter").warnings == ("x" * 1024,) * 16
+    with pytest.raises(NoBuildOutput, match="warnings"):
+        decode_build_output(encode_build_output(BuiltModule(CODE, MANIFEST, warnings=(1,))), "counter")

@@ -418,3 +418,10 @@ async def test_deletion_deactivates_code_that_was_applied_while_the_control_plan
     await person.apply(pending.proposal)
     await plane.reaches("ApprovalPending", SECOND, manual=True)
     await plane.reaches("Inactive", None)
+
+
+async def test_build_warnings_reach_the_status_and_outlast_a_pause(world: World) -> None:
+    state = await ControlPlane(world).reaches("Active", dataclasses.replace(FIRST, warnings=("a.py:1: b",)))
+    status = module_status(state, generation=1, previous={}, now_ms=0)
+    paused = module_status(Blocked(reason="Paused", message=""), generation=1, previous=status, now_ms=0)
+    assert status["buildWarnings"] == paused["buildWarnings"] == ["a.py:1: b"]

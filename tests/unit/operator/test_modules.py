@@ -546,3 +546,15 @@ async def test_a_world_without_modules_is_not_searched_for_builds(cluster: Clust
     cluster.kube.find = recording
     await cluster.once()
     assert kinds == ["WorldModule", "Secret"]
+
+
+async def test_the_status_lists_build_warnings_until_the_source_changes(cluster: Cluster) -> None:
+    cluster.obstacles["town"] = Deployment(
+        reason="Active", module_id="town", version="1", build_warnings=("a.py:1: b",)
+    )
+    await cluster.settle()
+    assert cluster.state() == "Ready Active"
+    assert cluster.harness.status("WorldModule", "town")["buildWarnings"] == ["a.py:1: b"]
+    cluster.write_source("broken")
+    await cluster.settle()
+    assert "buildWarnings" not in cluster.harness.status("WorldModule", "town")

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
-from warnings import catch_warnings
 
 import typer
 
+from agentworld_client.build_warnings import BuildWarning
 from agentworld_client.compiled_modules import is_script
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
@@ -49,7 +49,7 @@ from agentworld_node.cli.governance.proposals import open_governor, proposed_ans
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.module_fixture import StateFixture
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
-from agentworld_node.cli.output import console, print_pairs, print_rows
+from agentworld_node.cli.output import console, errors, print_pairs, print_rows
 from agentworld_node.cli.suggestions import format_command
 from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.module_files import build as build_module
@@ -99,7 +99,8 @@ def build(
             remedy="choose another directory, such as dist",
         )
     parameters = parse_parameters([script], settings).get(script)
-    built = read_module(script) if is_compiled else build_module(script, parameters)
+    warnings: list[BuildWarning] = []
+    built = read_module(script) if is_compiled else build_module(script, parameters, report=warnings.extend)
     manifest = built.manifest
     file = (into or script.parent) / f"{script.stem}.wasm"
     manifest_file = file.with_suffix(".json")
@@ -124,9 +125,11 @@ def build(
     def print_text() -> None:
         shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in summary.items()}
         print_pairs(str(manifest["module_id"]), [(name.replace("_", " "), value) for name, value in shown.items()])
+        for warning in warnings:
+            errors.print(f"warning: {warning}", markup=False)
         print_line(f"next: {format_command('module', 'publish', file)}")
 
-    return Answer(summary, print_text)
+    return Answer(summary | ({"warnings": [item.to_json() for item in warnings]} if warnings else {}), print_text)
 
 
 @command(module_app)
@@ -393,9 +396,10 @@ async def publish(
     from agentworld_sandbox.event_checks import UnknownEventWarning
 
     # Report errors in the files before anything is sent.
-    with catch_warnings(action="ignore", category=UnknownEventWarning):
-        module = read_module(file, manifest)
+    found: list[BuildWarning] = []
+    module = read_module(file, manifest, report=found.extend)
     module_id, warnings = module.manifest["module_id"], subscription_warnings([module.manifest])
+    warnings += [item.to_json() for item in found if item.category is not UnknownEventWarning]  # those are listed above
     if version is not None:
         expect_version(version, "--version")
     async with GatewayClient(gateway) as client:

@@ -150,7 +150,14 @@ class Deploying:
         if "revision" not in step.keywords:
             return Deployment(reason="Inactive", module_id="town", since_height=9)
         await step.keywords["save"](Checkpoint(revision=f"code/{step.keywords['revision']}").encode())
-        return Deployment(reason="Active", module_id="town", version="1", since_height=5, built_by="0.2.0")
+        return Deployment(
+            reason="Active",
+            module_id="town",
+            version="1",
+            since_height=5,
+            built_by="0.2.0",
+            build_warnings=("a.py:1: b",),
+        )
 
     async def run(self, gateway_height: int = 5) -> WorldState:
         gateway = NodeState(name="gateway-0", node_id="g", kind="gateway", phase="Serving", height=gateway_height)
@@ -227,3 +234,8 @@ async def test_failing_and_undeclared_modules_are_shown(
     assert (state.undeclared_modules, state.problems) == (("looks",), ())
     print_world(state)
     assert "no manifest declares them: looks." in " ".join(capsys.readouterr().out.split())
+
+
+async def test_the_status_has_the_warnings_of_the_build(tmp_path: Path, monkeypatch) -> None:
+    state = await Deploying(tmp_path, monkeypatch).run()
+    assert "WorldModule town: a.py:1: b" in WorldState.from_dict(dataclasses.asdict(state)).describe_warnings()

@@ -1,0 +1,137 @@
+"""A build warns of rules that are silently wrong, wherever the script is built, and is quiet about correct ones."""
+
+from __future__ import annotations
+
+import json
+import re
+import runpy
+import warnings
+from pathlib import Path
+
+import pytest
+
+import agentworld
+from agentworld.testing import call
+from agentworld.world import World
+from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS, BuildWarning, limit_warnings
+from agentworld_control.modules.build import build_arguments, decode_build_output
+from agentworld_sandbox.scripts import build_script
+from tests.unit.node.cli.test_cli import invoke
+
+pytestmark = pytest.mark.slow
+
+HEADER = 'from agentworld import *\nstart({"fee": 200, "shelves": [{"size": 1}]}); BEAT = "step.beat"\n'
+
+
+def rule(decorator, body="pass", parameters="state, trigger"):
+    return f"@{decorator}\ndef rule({parameters}):\n    {body}\n"
+
+
+def migration(body, arguments='"m"'):
+    return rule(f"migration({arguments})", body, "state")
+
+
+def warnings_of(source, beside=None):
+    found = []
+    build_script("shop.py", (HEADER + source).encode(), beside=beside, report=found.extend)
+    return [str(warning) for warning in found]
+
+
+BUY = rule('on("shop.buy")', 'emit("shop.sold")')
+SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        (migration('state["fee"] *= 100'), r"4: .*state\['fee'\] from 200 to 20000.*in_new_worlds=False"),
+        (migration('state["new"] = state.pop("old")'), "4: .*fails.*line 5.*KeyError"),
+        (migration('refuse("no")'), "4: .*fails"),
+        (migration('del state["shelves"][0]["size"]'), r"4: .*removes state\['shelves'\]\[0\]\['size'\]"),
+        (SKIPPED + migration('state["fee"] += 1; return True'), "7: .*from 200 to"),
+        (rule("on(BEAT)"), r"3: .*any agent.*@on_event\('step.beat'\) or @every_beat"),
+        (rule('on("step.*")'), "3: .*any agent"),
+        (rule('on("agent." + "left")'), r"3: .*@on_event\('agent.left'\)"),
+        (rule('on("agent.joined")'), r"3: .*@on_event\('agent.registered'\)"),
+        (rule('on_event("agent.joined")'), "3: .*mean agent.registered"),
+        (rule('on_event("agent.leave")'), r"3: .*mean agent.left.*@on\('agent.leave'\)"),
+        (BUY + rule('on("shop.sold")'), "6: .*call the function where"),
+        (BUY + rule('on_event("shop.buy")'), r"6: .*@on\('shop.buy'\)"),
+        (BUY + rule('on_event("shop.b*")'), "6: .*not events"),
+        (rule('on_event("till.pay")', "return trigger.actor"), "3: .*not events"),
+    ],
+)
+def test_a_mistake_is_reported_at_its_line(source, expected):
+    (warning,) = warnings_of(source)
+    assert re.match(f"shop.py:{expected}", warning)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        SKIPPED + migration('state.setdefault("fee", 1); state["shelves"][0]["color"] = "red"'),
+        migration('state["fee"] *= 100', '"m", in_new_worlds=True') + migration('assert state["fee"] > 200', '"n"'),
+        migration('state["a"] = rows("t")["a"] = 1')
+        + migration('state["a"] += rows("t")["a"] // len(rows("t"))', '"n"'),
+        migration("while True: pass"),
+        "".join(rule(f'on("{kind}")') for kind in ("agent.*", "agent.join", "agent.leave", "s*", "action.*")),
+        BUY + rule('on("shop.*")') + rule('on("shop.sold")', 'state["by"] = trigger.actor'),
+        BUY + rule('on_event("shop.buy", from_others=True)'),
+        rule('on("shop.ring")', "ring()") + 'def ring():\n    emit("shop.ring")\n',
+    ],
+)
+def test_no_warning_is_given_without_evidence_of_a_mistake(source):
+    assert warnings_of(source) == []
+
+
+def test_an_imported_constant_is_traced_to_its_rule(tmp_path):
+    (tmp_path / "names.py").write_text('LEFT = "agent.left"\nBUY = "shop.buy"\n')
+    (warning,) = warnings_of("import names\n" + rule("on(names.BUY)") + rule("on(names.LEFT)"), tmp_path)
+    assert warning.startswith("shop.py:7: ")
+
+
+def test_no_example_has_a_warning():
+    files = (Path(__file__).parents[3] / "examples").rglob("*.py")
+    scripts = [
+        file for file in files if re.search(rb"^@(on|on_event|every_beat|view)\b", file.read_bytes(), re.MULTILINE)
+    ]
+    assert len(scripts) >= 10
+    found = []
+    for script in scripts:
+        build_script(script.name, script.read_bytes(), beside=script.parent, report=found.extend)
+    assert found == []
+
+
+def test_warnings_are_bounded():
+    found = limit_warnings(BuildWarning("a.py", line, "\x1b\n" * 5000 + "remedy") for line in range(100))
+    assert (len(found), found[-1].message[:7]) == (MAX_WARNINGS, "85 more")
+    assert re.fullmatch(r"[ .]+remedy", found[0].message)
+    assert len(str(found[0])) <= MAX_WARNING_LENGTH
+
+
+@pytest.fixture
+def script(tmp_path):
+    (tmp_path / "shop.py").write_text(HEADER + rule("on(BEAT)") + "TAX = 1\n")
+    return tmp_path / "shop.py"
+
+
+def test_commands_report_warnings(script):
+    (warning,) = decode_build_output(
+        invoke(*build_arguments(str(script.parent), "shop.py", {})).output, "shop"
+    ).warnings
+    assert f"warning: {warning}" in invoke("module", "build", str(script)).stderr
+    (item,) = json.loads(invoke("module", "build", str(script), "-o", "json").stdout)["warnings"]
+    assert f"{item['path']}: {item['message']}" == warning
+
+
+def test_every_test_is_warned_although_the_build_is_cached(script, monkeypatch):
+    for options in ({"native": True}, {"native": True}, {"fast": True}, {"fast": True}, {"fast": True, "TAX": 2}):
+        with pytest.warns(UserWarning, match="any agent"):
+            World(script, **options)
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
+    function = runpy.run_path(str(script))["rule"]
+    for _ in range(2):
+        with warnings.catch_warnings(record=True, action="default") as caught:
+            call(function, {})
+            call(function, {})
+        assert [(item.filename, item.lineno) for item in caught] == [("shop.py", 3)]
