@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-import re
+import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.build_warnings import Report, issue_warnings
 from agentworld_client.compiled_modules import is_script, manifest_files, read_compiled, read_object
 from agentworld_client.governance import manifest_for
+from agentworld_client.local_imports import find_import_paths, read_local_imports
 from agentworld_client.util.input_files import read_file
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -17,16 +19,20 @@ from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX
 from agentworld_core.world.modules.manifest import parse_manifest
 
-_IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
-
 
 @dataclass(frozen=True)
 class ModuleFile:
-    """A module's WebAssembly code and manifest. ``script`` is its Python source, if it was built from one."""
+    """A module's WebAssembly code and manifest. A script also has its source, and its local imports by name."""
 
     code: bytes
     manifest: dict[str, Any]
     script: str = ""
+    imports: Mapping[str, bytes] = dataclasses.field(default_factory=dict)
+
+    @property
+    def sources(self) -> list[bytes]:
+        """The source of the script, followed by that of its local imports."""
+        return [self.script.encode(), *self.imports.values()]
 
 
 def read_code(file: Path) -> bytes:
@@ -57,14 +63,18 @@ def parse_parameters(files: Sequence[Path], settings: Sequence[str] | None) -> d
 
 
 def read_module(
-    file: Path, manifest: Path | None = None, *, parameters: Mapping[str, object] | None = None
+    file: Path,
+    manifest: Path | None = None,
+    *,
+    parameters: Mapping[str, object] | None = None,
+    report: Report = issue_warnings,
 ) -> ModuleFile:
     """Load and validate a module and its manifest. Raises InvalidField if no world would accept it.
 
     ``manifest`` replaces the manifest of a script, or the one next to a compiled module.
     """
     if is_script(file):
-        built = build(file, parameters)
+        built = build(file, parameters, report=report)
         declared = built.manifest if manifest is None else read_object(manifest, "--manifest")
         return dataclasses.replace(built, manifest=manifest_for(built.code, declared))
     code, full_manifest = read_compiled(file, manifest, field="FILE", manifest_field="--manifest")
@@ -75,14 +85,17 @@ def read_module(
     return ModuleFile(code, full_manifest)
 
 
-def build(script: Path, parameters: Mapping[str, object] | None = None) -> ModuleFile:
+def build(
+    script: Path, parameters: Mapping[str, object] | None = None, *, report: Report = issue_warnings
+) -> ModuleFile:
     """Compile a Python rules script into a module. Raises InvalidField, naming the line, if the script has an error."""
     from agentworld.parameters import with_parameters
     from agentworld_sandbox.scripts import build_script
 
     source = with_parameters(script, read_file(script, field="FILE"), parameters or {})
-    code, manifest = build_script(script.name, source, beside=script.parent)
-    return ModuleFile(code, manifest, decode_text(source, field=script.name))
+    imports = read_local_imports(script, source)
+    code, manifest = build_script(script.name, source, beside=imports, report=report)
+    return ModuleFile(code, manifest, decode_text(source, field=script.name), imports)
 
 
 def dependency_files(file: Path) -> list[Path]:
@@ -93,13 +106,9 @@ def dependency_files(file: Path) -> list[Path]:
     """
     if not is_script(file):
         return [*manifest_files(file), file.with_suffix(SUFFIX)]
-    files = [file]
-    for path in files:  # The list grows during the loop, so indirect imports are scanned too.
-        try:
-            source = path.read_bytes()
-        except OSError:
-            continue
-        names = [name for words in _IMPORTS.findall(source) for part in words for name in part.decode().split(",")]
-        siblings = dict.fromkeys(file.with_name(f"{name.split()[0]}.py") for name in names if name.strip())
-        files += [path for path in siblings if path not in files]
-    return files[1:]
+    try:
+        source = file.read_bytes()
+    except OSError:
+        return []  # the file is being saved, or the build reports the error
+    with warnings.catch_warnings(action="ignore"):  # the build reports the parser's warnings
+        return find_import_paths(file, source)

@@ -215,3 +215,85 @@ async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_s
     assert "inn 1.0.0 is active" in dev.text()
     assert 'inn.asks {"fee"' not in dev.text()
     assert "inn.py --quiet --share" in dev.text(), "the command that goes on has both"
+
+
+SHOP = """from agentworld import *; import notes
+start({"fee": 2})
+PRICE = 6
+print("top level")
+
+@migration("cents")
+def cents(state):
+    notes.say("migrating")
+    state["cents"] = state["fee"] * 100
+
+@on_event("agent.registered")
+def greet(state, event):
+    print("welcome", event.payload["agent_id"])
+
+@on_event("agent.registered")
+def count_visitor(state, event):
+    state["visitors"] += 1
+
+@on("shop.buy")
+def buy(state, action, count: int):
+    notes.say("buying", count, chance(10**9))
+    if count < 0:
+        refuse("too few")
+    while count == 9:
+        pass
+    return PRICE // count
+
+@on("step.beat")
+def misplaced(state, action):
+    pass
+
+@migration("old", in_new_worlds=False)
+def old(state):
+    state["fee"] = state.pop("price")
+"""
+
+
+async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    shop = tmp_path / "my shop.py"
+    shop.write_text(SHOP.replace('state["fee"]', 'state["fees"]').replace("migrating", "trying"), encoding="utf-8")
+    (tmp_path / "notes.py").write_text("def say(*words):\n    print(*words)\n", encoding="utf-8")
+    async with session(shop, tmp_path / "out", "--port", "0", "--set", "PRICE=12") as dev:
+        await dev.says("the migration cents has failed")
+        await dev.says("beat printed: trying")
+        shop.write_text(SHOP, encoding="utf-8")
+        await dev.says("the migration cents has finished")
+        await dev.says("the migration old was skipped")
+        await dev.says("my shop.py:28: ", times=2)
+
+        shop.write_text(SHOP.replace("buying", "not deployed").replace("pass", "breakpoint()"), encoding="utf-8")
+        await dev.says("stays active")
+        gateway = dev.text().partition("open the web UI: ")[2].split()[0]
+        actions = [word for count in (9, -1, 0, 2) for word in ("shop.buy", json.dumps({"count": count}))]
+        await run_cli("submit", "-g", gateway, "-a", "ada", *actions)
+        await dev.says("shop.buy by ada printed: buying 2")
+
+        shop.write_text(SHOP.replace("* 100", "* 10"), encoding="utf-8")
+        await dev.says("the migration cents has already finished")
+        command = dev.text().partition('ada sent shop.buy {"count": 0}\n  to debug it: agentworld ')[2].splitlines()[0]
+        debugged = await run_cli(*shlex.split(command))
+        (draw,) = re.findall(r"buying 0 \d+", dev.text())
+        assert draw in debugged.stdout, debugged.stdout + debugged.stderr
+    for text in ("migrating", "welcome ada", "buying 9", "buying -1", "buying 2"):
+        assert dev.text().count(f"printed: {text}") == 1, dev.text()
+    for text in ("keeps its current state", "not deployed", "old has started", "top level", "Traceback"):
+        assert text not in dev.text()
+
+
+@pytest.mark.long
+async def test_prints_resume_after_an_endless_builtin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    inn = tmp_path / "inn.py"
+    rules = "from agentworld import *\n@every_beat()\ndef add(state):\n    print(min(range(2 * 10**9)))\n"
+    inn.write_text(rules, encoding="utf-8")
+    async with session(inn, tmp_path / "out", "--port", "0") as dev:
+        await dev.says("until the next save")
+        inn.write_text(rules.replace("2 * 10**9", "45, 50"), encoding="utf-8")
+        await dev.says("beat printed: 45")
+    assert dev.process.returncode == 0, dev.text()

@@ -25,7 +25,8 @@ from agentworld_core.errors import (
     NotAvailable,
 )
 from agentworld_node.cli.app import app, command
-from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile, open_session, print_message
+from agentworld_node.cli.dev.event_lines import print_message
+from agentworld_node.cli.dev.session import POLL_SECONDS, WatchedFile, open_session
 from agentworld_node.cli.dev.share_links import watch_share_links
 from agentworld_node.cli.dev.target import choose_target, dev_world_dir, dev_world_name
 from agentworld_node.cli.dev.time_keys import handle_time_keys
@@ -94,7 +95,7 @@ async def dev(
         ),
     ] = None,
     everything: Annotated[
-        bool, typer.Option("--all", help="Show every event, including repeated events and agent moves.")
+        bool, typer.Option("--all", help="Show every event and print, including repeated events and agent moves.")
     ] = False,
     quiet: Annotated[
         bool, typer.Option("--quiet", help="Show only rule failures, so that share links stay on the screen.")
@@ -102,7 +103,7 @@ async def dev(
     share: Share = False,
     output: OutputOption = Output.table,
 ) -> None:
-    """Activate rules each time their files are saved, and show the world's events until Ctrl-C.
+    """Activate rules each time their files are saved, and show the world's events and prints until Ctrl-C.
 
     Each save is built, checked, published, approved and applied. If a save has an error, the last working rules stay
     active. A world that this command starts stops when the command exits, and resumes on the next run. Repeated events
@@ -145,6 +146,7 @@ async def dev(
         jobs = [
             session.watch(sources, prune=prune),
             session.print_events(everything=everything or output is Output.json, quiet=quiet),
+            session.prints.show(everything=everything or output is Output.json, quiet=quiet),
             session.print_repeat_counts(),
         ]
         if output is not Output.json:

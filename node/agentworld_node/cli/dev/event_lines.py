@@ -8,7 +8,8 @@ from typing import Any
 from rich.text import Text
 
 from agentworld_client.event_text import format_event
-from agentworld_node.cli.output import value_text
+from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.output import console, value_text
 
 MAX_VALUE_LENGTH = 100
 _UNTRUNCATED_FIELDS = ("detail", "reason", "report")
@@ -52,3 +53,11 @@ def _field_text(name: str, value: Any) -> str:
     if not name:
         return value_text(value)
     return value_text(value, limit=None if name in _UNTRUNCATED_FIELDS else MAX_VALUE_LENGTH)
+
+
+def print_message(output: Output, document: Any, text: str | Text) -> None:
+    """Print ``document`` for JSON output, and ``text`` otherwise."""
+    if output is Output.json:
+        print_json(document)
+    else:
+        console.print(text, markup=False)

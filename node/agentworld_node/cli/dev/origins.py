@@ -28,6 +28,7 @@ class Origins:
     """
 
     def __init__(self, world_dir: Path, gateway: str, *, is_own_world: bool = False, is_named: bool = False):
+        self.folder = world_dir
         self._world_dir, self._gateway = WorldDir(world_dir), gateway
         self._is_own_world, self._is_named = is_own_world, is_named
         self._file = self._world_dir.folder / DEPLOYMENTS_DIR / "dev-origins.json"
@@ -42,6 +43,10 @@ class Origins:
             for outdated in [key for key in origins if origins[key] == path][:-MAX_BUILDS_PER_FILE]:
                 del origins[outdated]
             self._world_dir.write(self._file, json.dumps(origins).encode())
+
+    def files(self) -> list[Path]:
+        """Return the files that ``dev`` has deployed, oldest first."""
+        return [Path(path) for path in self._read().values()]
 
     async def find_owner(self, client: GatewayClient, module_id: str, file: Path) -> str:
         """Describe where the world's module with this ID came from, or return "" if ``file`` may replace it."""

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from agentworld_client.description import example
@@ -17,9 +14,9 @@ def find_example_action(source: str) -> tuple[str, dict[str, Any]] | None:
 
     Returns None if no rule handles a specific action kind.
     """
-    statements = _parse_statements(source)
-    signatures = Signatures("", ast.Module(statements, []))
-    for function in statements:
+    tree = parse_script(source)
+    signatures = Signatures("", tree)
+    for function in tree.body:
         for decorator in getattr(function, "decorator_list", ()):
             match decorator:
                 case ast.Call(func=ast.Name("on"), args=[ast.Constant(str(kind))]) if "*" not in kind:
@@ -28,15 +25,13 @@ def find_example_action(source: str) -> tuple[str, dict[str, Any]] | None:
     return None
 
 
-def find_print(files: Iterable[Path]) -> str:
-    """Return the file and line of the first call of ``print`` in some scripts, or "" if there is none."""
-    for file in files:
-        with suppress(OSError, SyntaxError, ValueError):  # a possible import does not exist, or was just saved again
-            nodes = ast.walk(ast.Module(_parse_statements(file.read_bytes()), []))
-            functions = [node.func for node in nodes if isinstance(node, ast.Call)]
-            if lines := [name.lineno for name in functions if isinstance(name, ast.Name) and name.id == "print"]:
-                return f"{file.name}, line {min(lines)}"
-    return ""
+def uses_print(source: bytes) -> bool:
+    """Return whether a file refers to ``print``, also under another name."""
+    for node in ast.walk(parse_script(source)):
+        match node:
+            case ast.Name(id="print") | ast.Attribute(attr="print") | ast.alias(name="print"):
+                return True
+    return False
 
 
 def initial_state_fingerprint(source: str) -> str:
@@ -44,7 +39,7 @@ def initial_state_fingerprint(source: str) -> str:
 
     It covers the top-level ``start(...)`` calls and the assignments to the names that they use.
     """
-    body = _parse_statements(source)
+    body = parse_script(source).body
     calls = [
         statement.value
         for statement in body
@@ -57,25 +52,25 @@ def initial_state_fingerprint(source: str) -> str:
         for statement in body
         if isinstance(statement, ast.Assign) and names.intersection(map(_target_name, statement.targets))
     ]
-    return "\n".join(map(_serialize, [*assignments, *starts]))
+    return "\n".join(map(serialize, [*assignments, *starts]))
 
 
-def _parse_statements(source: str | bytes) -> list[ast.stmt]:
-    """Return the top-level statements of a script, or an empty list if it is nested too deeply to parse.
+def parse_script(source: str | bytes) -> ast.Module:
+    """Return the syntax tree of a script, or an empty one if it is nested too deeply to parse.
 
     A script at the parser's limit can fail here even though it was parsed successfully for the build.
     """
     try:
-        return ast.parse(source).body
+        return ast.parse(source if isinstance(source, str) else source.decode("utf-8-sig"))
     except (RecursionError, MemoryError):
-        return []
+        return ast.Module([], [])
 
 
 def _target_name(target: ast.expr) -> str:
     return target.id if isinstance(target, ast.Name) else ""
 
 
-def _serialize(code: ast.AST) -> str:
+def serialize(code: ast.AST) -> str:
     """Serialize a syntax tree so that equal code gives equal text.
 
     ``ast.unparse`` would fail on very long expressions.

@@ -19,9 +19,10 @@ from typing import Any
 
 from rich.text import Text
 
+from agentworld_client.build_warnings import BuildWarning
 from agentworld_client.description import actions_of, described_by, example
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
-from agentworld_client.events import Event
+from agentworld_client.events import Event, module_state
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, read_record
 from agentworld_client.submit import Agent
@@ -47,12 +48,15 @@ from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from agentworld_node.cli.dev.event_lines import is_failure, problem_key, styled_event
+from agentworld_node.cli.dev.event_lines import is_failure, print_message, problem_key, styled_event
+from agentworld_node.cli.dev.failures import describe_failures
 from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.dev.log_throttle import LineThrottle
+from agentworld_node.cli.dev.migrations import MigrationReports
 from agentworld_node.cli.dev.origins import Origins
-from agentworld_node.cli.dev.script_hints import find_example_action, find_print, initial_state_fingerprint
-from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.dev.prints import PrintWorker, RulePrints
+from agentworld_node.cli.dev.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.formats import Output
 from agentworld_node.cli.genesis_options import check_genesis_options
 from agentworld_node.cli.governance.keys import governance_signers
 from agentworld_node.cli.local_worlds import (
@@ -132,7 +136,6 @@ class WatchedFile:
         self.module_id = ""
         self.active_label = ""
         self.start: str | None = None
-        self.has_print = False
         self.may_have_secrets = True
 
 
@@ -154,6 +157,9 @@ class DevSession:
         self._throttle: LineThrottle[Text] = LineThrottle()
         self._checked_ids: set[str] | None = None
         self._reported_tables: set[tuple[str, str]] = set()
+        self._debug_arguments: dict[str, list[str]] = {}
+        self._migrations = MigrationReports(client, output, world_dir=origins.folder)
+        self.prints = RulePrints(PrintWorker(gateway), output)
 
     async def watch(self, sources: Sequence[WatchedFile], *, prune: bool) -> None:
         """Poll the source files and activate each saved change, until cancelled."""
@@ -232,17 +238,41 @@ class DevSession:
         rule failures are printed.
         """
         async for block in self._client.events(patience=math.inf):
-            for event in filter(is_failure if quiet else None, block["events"]):
-                line = Text.assemble((f"{block['height']}  ", "bold"), styled_event(event))
-                if self._is_relevant(event) and (everything or self._passes_throttle(event, line)):
-                    print_message(self._output, event, line)
-                    if event["payload"].get("code") == "out_of_fuel":
-                        self._explain_fuel_once()
+            self.prints.add_block(block, quiet=quiet)
+            failures = []
+            for event in block["events"]:
+                is_wanted = is_failure(event) or not quiet
+                if is_wanted and self._print_event(block["height"], event, everything=everything) and is_failure(event):
+                    failures.append(event)
+                self._migrations.report_event(event)
+            if failures and self._output is not Output.json:
+                await self._explain_failures(block, failures)
+
+    def _print_event(self, height: int, event: Mapping[str, Any], *, everything: bool) -> bool:
+        """Print an event unless it is hidden or throttled, and return whether it was printed."""
+        if not self._is_relevant(event):
+            return False
+        line = Text.assemble((f"{height}  ", "bold"), styled_event(event))
+        is_shown = everything or self._passes_throttle(event, line)
+        if is_shown:
+            print_message(self._output, event, line)
+        return is_shown
+
+    async def _explain_failures(self, block: Mapping[str, Any], failures: Sequence[Mapping[str, Any]]) -> None:
+        try:
+            for line in await describe_failures(
+                self._client, block, failures=failures, arguments=self._debug_arguments, gateway=self._gateway
+            ):
+                console.print(Text(line))
+        except AgentWorldError as error:
+            print_error(error, self._output)
+        if any(event["payload"]["code"] == "out_of_fuel" for event in failures):
+            self._explain_fuel_once()
 
     def _explain_fuel_once(self) -> None:
         """Say where the line of a call that ran out of fuel is. Events do not have it, but the nodes log it."""
         world_dir = world_dir_for_gateway(self._gateway)
-        if self._has_explained_fuel or self._output is Output.json or world_dir is None:
+        if self._has_explained_fuel or world_dir is None:
             return
         self._has_explained_fuel = True
         logs = f"{shlex.quote(str(world_dir))}/nodes/*/log"
@@ -288,7 +318,16 @@ class DevSession:
         """
         started_at = time.monotonic()
         try:
-            module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
+            module = await asyncio.to_thread(
+                read_module, source.file, parameters=source.parameters, report=self._print_warnings
+            )
+            module_id = str(module.manifest["module_id"])
+            # Read these first: once the rules are active, a beat can change both, even in a new world.
+            stored = await read_record(self._client, ModuleStateRecord, module_id)
+            finished_migrations = await self._migrations.read_finished(module, stored.state if stored else b"")
+            settings = [f"--set={name}={value}" for name, value in (source.parameters or {}).items()]
+            self._debug_arguments[module_id] = [str(source.file.absolute()), *settings]
+            self.prints.expect(source.file, module)
             version, height = await self._activate(module, source.file)
         except AgentWorldError as error:
             if _is_transient(error):
@@ -297,7 +336,7 @@ class DevSession:
             if source.active_label and self._output is not Output.json:
                 console.print(f"{source.active_label} stays active", style="dim")
             return
-        module_id = source.module_id = str(module.manifest["module_id"])
+        source.module_id = module_id
         described = described_by([(parse_manifest(module.manifest), module.code)])["modules"][module_id]
         source.may_have_secrets = bool(hidden_parts(described))
         is_first = not source.active_label
@@ -306,27 +345,29 @@ class DevSession:
         message = f"{source.active_label} is active"
         if height is not None:
             message += f" since height {height} ({seconds} s)"
+            self.prints.retire_others(source.file, module, height=height)
         self.flush_repeat_counts()
         document = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
         print_message(self._output, document, Text(message, "green"))
         try:
+            is_migrating = self._migrations.report_activation(module, finished_migrations)
+            self._report_kept_state(source, module, stored=None if is_migrating else stored)
             await self._report_unused_tables(module_id, module)
-            await self._report_kept_state(source, module)
         except AgentWorldError as error:
             if _is_transient(error):
                 source.saves.report_again()  # The retry finds the module active, and repeats only these checks.
             print_error(error, self._output)
         if self._output is Output.json:
             return
-        place = find_print([source.file, *dependency_files(source.file)]) if module.script else ""
-        if place and not source.has_print:
-            console.print(f"{place}: print has no output in a world; emit an event instead", style="dim", markup=False)
-        source.has_print = bool(place)
         if is_first and (example_action := _example_action(module)) and example_action[0] not in self._suggested_kinds:
             self._suggested_kinds.add(example_action[0])
             console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}", markup=False)
 
-    async def _report_kept_state(self, source: WatchedFile, module: ModuleFile) -> None:
+    def _print_warnings(self, found: Sequence[BuildWarning]) -> None:
+        for warning in found:
+            print_message(self._output, {"warning": warning.to_json()}, Text(f"warning: {warning}", "yellow"))
+
+    def _report_kept_state(self, source: WatchedFile, module: ModuleFile, *, stored: ModuleStateRecord | None) -> None:
         """Tell the user that editing a script's initial state has no effect on the running world.
 
         A script declares its initial state with ``start(...)``, but a reloaded module keeps the state that it has. The
@@ -335,8 +376,7 @@ class DevSession:
         start = initial_state_fingerprint(module.script)
         if self._output is Output.json or start == source.start:
             return
-        stored = await read_record(self._client, ModuleStateRecord, source.module_id)
-        if stored is not None and stored.state != initial_state(module.code):
+        if stored is not None and module_state(stored.state) != module_state(initial_state(module.code)):
             console.print(f"{source.module_id} keeps its current state; use --fresh to start over", style="dim")
         source.start = start
 
@@ -387,11 +427,3 @@ def _example_action(module: ModuleFile) -> tuple[str, str] | None:
         action = kinds[0], example(schemas.get(kinds[0], {}))
     action_kind, payload = action
     return action_kind, EXAMPLES.get(action_kind) or json.dumps(payload)
-
-
-def print_message(output: Output, document: Any, text: str | Text) -> None:
-    """Print ``document`` for JSON output, and ``text`` otherwise."""
-    if output is Output.json:
-        print_json(document)
-    else:
-        console.print(text, markup=False)

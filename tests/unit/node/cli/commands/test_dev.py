@@ -222,4 +222,4 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
         await workshop.reload_saved_files(sources, prune=False)
     shown = "".join(capsys.readouterr())
     assert [shown.count(text) for text in ("simulated outage", "table nets", "agentworld submit")] == [1, 1, 1]
-    assert [read.await_count for read in reads.values()] == [2, 2 if failing == "read_record" else 1]
+    assert [read.await_count for read in reads.values()] == [1 if failing == "read_record" else 2, 2]

@@ -137,7 +137,7 @@ def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str
                 await workshop.reload_saved_files([source], prune=False)
 
     asyncio.run(deploy())
-    assert "lake.py, line 5: print has no output" in capsys.readouterr().out
+    assert "lake 1.0.0 is active" in capsys.readouterr().out
     assert json.loads(invoke("inspect", "state", "lake", "-o", "json").stdout)["state"] == {"stock": 9}
     assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
     assert "stock 8" in " ".join(invoke("inspect", "state", "lake").stdout.split())
