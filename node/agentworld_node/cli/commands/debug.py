@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import bdb
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,13 +16,14 @@ from agentworld.debugging.history import find_step, rerun_range
 from agentworld.debugging.local_rules import LocalRules
 from agentworld.debugging.observing import Observer
 from agentworld.debugging.results import LocalFile, Rerun
+from agentworld_client.audit.checkpoint import is_missing
 from agentworld_client.audit.history import state_at
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
 from agentworld_client.source import WorldSource
 from agentworld_core.access import PLAYER_ROLE
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.messages import Genesis
 from agentworld_core.terminal import printable
 from agentworld_core.world.tree import Tree
@@ -81,6 +84,9 @@ async def debug(
     with the recorded one. The world does not change. Your files run in this process, without a sandbox, so breakpoint()
     and debuggers work. All other modules run in the sandbox. With -o json, prints and pdb use standard error.
 
+    The outcome always comes from a run in the sandbox, so changing a variable in pdb does not affect it. New migrations
+    convert the recorded state first. Prints are cut after 65,536 characters.
+
     With --from or --to, the command lists the actions and beats whose outcome the files would change, up to 1,000. Each
     runs in the sandbox, from its recorded state.
 
@@ -111,7 +117,7 @@ async def debug(
             return await _check_history(world, genesis, rules=rules, first=start or 1, last=up_to or latest)
         rules = _load_rules(files, settings) if files else LocalRules()  # Report a wrong file before the long part.
         call = await resolve_target(world, digits, latest=latest)
-        with progress_bar("rebuilding the state") as advance:
+        with progress_bar("rebuilding the state") as advance, _explain_missing_history():
             step = await find_step(world, genesis, call, progress=advance)
     if not files:
         rules = _load_rules(_select_active(dev_files, step.before), settings, is_required=post_mortem)
@@ -164,6 +170,20 @@ async def _read_genesis(world: WorldSource, trusted_hash: str | None) -> Genesis
         raise
 
 
+@contextmanager
+def _explain_missing_history() -> Iterator[None]:
+    """Add a remedy if a source lacks an action or a block, which can be older than the one that the user has named."""
+    try:
+        yield
+    except AgentWorldError as error:
+        if is_missing(error):
+            cause = "debugging needs all blocks since an earlier snapshot, and nodes can prune them"
+            if error.field == "action_id":
+                cause = "the action may belong to another world, or its block may be pruned"
+            error.remedy = f"{cause}. Use --source with an archive or a data directory that has this history"
+        raise
+
+
 def _select_active(files: list[Path], state: Tree) -> list[Path]:
     """Return the latest file of each active module. ``dev`` also remembers the files of earlier and later modules."""
     active = description_of(state)["modules"]
@@ -190,7 +210,7 @@ async def _check_history(world: WorldSource, genesis: Genesis, *, rules: LocalRu
     """Run a range of blocks again, and return the differences as the command's result."""
     checked, changed, listed = 0, 0, list[Rerun]()
     files: tuple[LocalFile, ...] = ()
-    with progress_bar("checking") as advance:
+    with progress_bar("checking") as advance, _explain_missing_history():
         async for run in rerun_range(world, genesis, rules, first=first, last=last, progress=advance):
             files, is_same = run.files, run.same
             if run.exercised or not is_same:

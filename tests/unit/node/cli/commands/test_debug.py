@@ -20,6 +20,7 @@ from agentworld_node.cli.dev.target import dev_world_dir
 from agentworld_node.cli.local_worlds import LocalWorld
 from tests.unit.agentworld.test_rule_guides import TESTING, WRITING, example
 from tests.unit.node.cli.test_cli import ada, background, invoke, lines, material, node
+from tests.unit.node.storage.format_v1_dirs import unpack
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
 
@@ -111,6 +112,7 @@ def test_exit_code_of_a_range_tells_differences_from_errors_and_from_no_check(la
         ("lake.py", 1, "add --from 1"),
         ("1 lake.py", 1, "beat"),
         ("3 pond.py", 1, "pond.py"),
+        ("a" * 64, 1, "another world"),
         ("3 --pdb", 1, "add the file"),
         ("--from 1", 1, "add the file"),
         ("3 --from 1", 2, "give only files"),
@@ -121,6 +123,12 @@ def test_exit_code_of_a_range_tells_differences_from_errors_and_from_no_check(la
 def test_mistake_is_explained(lake, words, code, text):
     result = invoke("debug", *words.split(), "-s", "bug.tar")
     assert (result.exit_code, text in result.stderr) == (code, True), result.output
+
+
+def test_pruned_block_is_explained(tmp_path):
+    data = unpack(tmp_path)["pruned"]
+    result = invoke("debug", 1, "-s", data)
+    assert (result.exit_code, "nodes can prune them" in result.stderr) == (1, True), result.output
 
 
 def test_documented_regression_test_fails_until_the_rule_is_fixed(lake):
