@@ -22,6 +22,7 @@ MAIN_MODULES = (
     "agentworld",
     "agentworld.testing",
     "agentworld.world",
+    "agentworld.debugging",
     "agentworld.experiments",
     "agentworld.pettingzoo",
     "agentworld_client.agent",

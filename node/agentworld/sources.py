@@ -1,4 +1,4 @@
-"""Read and verify the state of an external world, so that an in-process world can fork it."""
+"""Read an external world from a program, to fork it or to run its actions again."""
 
 from __future__ import annotations
 
@@ -7,10 +7,13 @@ import json
 import subprocess
 import sys
 import tempfile
+from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any, TypeVar
 
+from agentworld.data_directory import open_data_directory
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
@@ -23,6 +26,8 @@ from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
+
+_T = TypeVar("_T")
 
 
 def read_state(
@@ -49,12 +54,16 @@ def read_state(
         return _read_with_fork_command({"bucket": place, "region": region, **options})
     if place and Path(place).is_dir():
         return _read_with_fork_command({"source": place, **options})
-    is_archive = Path(place).is_file()
-    if not is_archive and not is_address(place):
-        remedy = "pass a node's address, a data directory or an archive"
-        raise NotFound("no such file or directory", field="source", value=place, remedy=remedy)
-    location = Path(place) if is_archive else GatewayClient(place, token=token, ca_file=ca_file)
-    coroutine = _read_from_source(location, height, genesis_hash)
+
+    async def read() -> FirstState:
+        async with open_source(place, token=token, ca_file=ca_file) as source:
+            return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
+
+    return run_to_completion(read())
+
+
+def run_to_completion(coroutine: Coroutine[Any, Any, _T]) -> _T:
+    """Run a coroutine from synchronous code, and return its result."""
     if not _has_event_loop():
         return asyncio.run(coroutine)
     with ThreadPoolExecutor(1) as thread:  # asyncio.run needs its own thread if a loop is running, as in a notebook
@@ -68,15 +77,21 @@ def _has_event_loop() -> bool:
         return False
 
 
-async def _read_from_source(location: Path | GatewayClient, height: int | None, genesis_hash: str | None) -> FirstState:
-    """Read and verify the state from an archive or from a node."""
-    async with AsyncExitStack() as stack:
-        source: WorldSource
-        if isinstance(location, Path):
-            source = stack.enter_context(ArchiveSource(location))
-        else:
-            source = await stack.enter_async_context(location)
-        return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
+@asynccontextmanager
+async def open_source(place: str, *, token: str | None, ca_file: Path | str | None) -> AsyncIterator[WorldSource]:
+    """Open a node's address, an archive or a data directory. Raises NotFound if ``place`` is none of these."""
+    if bool(place) and await asyncio.to_thread(Path(place).is_dir):
+        async with open_data_directory(place) as directory:
+            yield directory
+    elif await asyncio.to_thread(Path(place).is_file):
+        with ArchiveSource(Path(place)) as archive:
+            yield archive
+    elif is_address(place):
+        async with GatewayClient(place, token=token, ca_file=ca_file) as client:
+            yield client
+    else:
+        remedy = "pass a node's address, a data directory or an archive"
+        raise NotFound("no such file or directory", field="source", value=place, remedy=remedy)
 
 
 def _read_with_fork_command(options: dict[str, object]) -> FirstState:

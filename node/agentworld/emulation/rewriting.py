@@ -21,7 +21,12 @@ _TEXT_METHODS = frozenset({*C_METHODS, *LIBRARY_METHODS})
 def compile_script(source: bytes, file: str) -> CodeType:
     """Compile the source of a script, of a file that it imports, or of a module of the rules' library."""
     with alone:
-        tree = ast.parse(source, file)
+        return compile_tree(ast.parse(source, file), file)
+
+
+def compile_tree(tree: ast.Module, file: str) -> CodeType:
+    """Rewrite a syntax tree in place, and compile it."""
+    with alone:
         nodes = list(ast.walk(tree))
         exempt = {child for node in nodes for child in _find_exempt(node)}
         for node in reversed(nodes):  # children come first, without recursion

@@ -1,0 +1,83 @@
+"""Find recorded actions and beats in any source, and run them again."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+
+from agentworld.debugging.block import rerun_block, rerun_target
+from agentworld.debugging.local_rules import LocalRules
+from agentworld.debugging.observing import Observer
+from agentworld.debugging.results import Rerun
+from agentworld_client.audit.history import Step, chain_at, walk
+from agentworld_client.source import WorldSource
+from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.messages import Genesis
+
+Progress = Callable[[int, int], None]
+
+
+async def rerun_one(
+    source: WorldSource,
+    genesis: Genesis,
+    target: str | int,
+    rules: LocalRules,
+    *,
+    interactive: bool = False,
+    on_error: Callable[[BaseException], object] | None = None,
+    progress: Progress = lambda _done, _goal: None,
+) -> Rerun:
+    """Run an action, given by its id, or the beat of a height again. ``Observer`` describes the options."""
+    step = await find_step(source, genesis, target, progress=progress)
+    return rerun_target(step, rules, target=target, observer=Observer(interactive=interactive, on_error=on_error))
+
+
+async def find_step(
+    source: WorldSource, genesis: Genesis, target: str | int, *, progress: Progress = lambda _done, _goal: None
+) -> Step:
+    """Return the verified block with an action or at a height, together with the state before it."""
+    height = await source.height_of_action(target) if isinstance(target, str) else target
+    if height is None:
+        raise NotAvailable("is not in a block yet", field="action_id", value=target, remedy="try again later")
+    check_heights(height, height, await _latest_height(source))
+    chain = await chain_at(source, genesis, height - 1, progress=progress)
+    (step,) = [step async for step in walk(source, chain, height)]
+    return step
+
+
+async def rerun_range(
+    source: WorldSource,
+    genesis: Genesis,
+    rules: LocalRules,
+    *,
+    first: int = 1,
+    last: int | None = None,
+    progress: Progress = lambda _done, _goal: None,
+) -> AsyncIterator[Rerun]:
+    """Run each action and beat from height ``first`` to ``last`` again, in the sandbox only."""
+    last = check_heights(first, last, await _latest_height(source))[-1]
+    chain = await chain_at(source, genesis, first - 1, progress=lambda done, _: progress(done, last))
+    later = None
+    async for step in walk(source, chain, last):
+        if later is None and any(item.file.status == "new" for item in rules.compare(step.before)):
+            later = (await chain_at(source, genesis, last)).tree
+        for rerun in rerun_block(step, rules, native=False, later=later):
+            yield rerun
+        progress(step.bundle.block.height, last)
+
+
+def check_heights(first: int, last: int | None, latest: int) -> range:
+    """Return the heights of a range. An empty one is an error, because it would look like a range without changes."""
+    if not latest:
+        raise NotAvailable("the world has no blocks yet", field="source", remedy="submit an action first")
+    last = latest if last is None else last
+    for height in (first, last):
+        if type(height) is not int or not 1 <= height <= latest:
+            raise InvalidField(f"must be from 1 to {latest}, the latest height", field="height", value=height)
+    if first > last:
+        raise InvalidField(f"is after the end of the range, {last}", field="height", value=first, remedy="swap the two")
+    return range(first, last + 1)
+
+
+async def _latest_height(source: WorldSource) -> int:
+    tip = await source.tip()
+    return 0 if tip is None else tip.height

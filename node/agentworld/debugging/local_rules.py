@@ -1,0 +1,137 @@
+"""The files that take the place of a world's modules, and their relation to the deployed code."""
+
+from __future__ import annotations
+
+import functools
+import json
+import tempfile
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from agentworld.debugging.results import LocalFile
+from agentworld.modules import LoadedModule, ScriptSource, build_module, load_modules
+from agentworld.parameters import share, with_parameters
+from agentworld.values import alone
+from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
+from agentworld_core.messages import GenesisModule, genesis_module, manifest_of
+from agentworld_core.world.modules.apply import read_artifact
+from agentworld_core.world.modules.genesis_modules import install_modules, with_new_version
+from agentworld_core.world.modules.module_table import ModuleTable, open_table
+from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, sections_of
+from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
+from agentworld_core.world.state import StateDraft
+from agentworld_core.world.tree import Tree
+
+Files = Path | str | Iterable[Path | str | ScriptSource]
+
+_CODE_SECTION = 10
+_STUB_BYTES = 16  # a module that does not read the world has stubs at the start of its code section
+
+
+class Replacement(NamedTuple):
+    """A local file at one height. ``module`` is the code to run, which is ``deployed`` if the source is the same."""
+
+    file: LocalFile
+    module: GenesisModule
+    script: ScriptSource | None
+    deployed: bytes
+    notes: tuple[str, ...]
+
+
+class LocalRules:
+    """The files that the user has chosen. They are read now, and built when they are first needed."""
+
+    def __init__(self, files: Files = (), parameters: Mapping[str, object] | None = None):
+        items = [files] if isinstance(files, str | Path) else list(files)
+        loaded = load_modules(items)
+        values = share({code.path: code.source for code in loaded if isinstance(code, ScriptSource)}, parameters or {})
+        self._files: list[tuple[Path, LoadedModule]] = []
+        for item, code in zip(items, loaded, strict=True):
+            if isinstance(code, ScriptSource):
+                source = with_parameters(code.path, code.source, values[code.path])
+                self._files.append((code.path, code._replace(source=source)))
+            else:
+                self._files.append((Path(str(item)), code))
+        self._latest: tuple[ModuleTable | None, list[Replacement]] | None = None
+
+    def compare(self, tree: Tree) -> list[Replacement]:
+        """Compare each file with the active module of the same id. Raises InvalidField if a file cannot be built."""
+        table = open_table(tree)
+        if self._latest is None or self._latest[0] is not table:
+            replacements = [_compare(path, code, tree) for path, code in self._files]
+            ids = [item.file.module_id for item in replacements]
+            if repeated := [module_id for module_id in ids if ids.count(module_id) > 1]:
+                raise InvalidField(f"two files are the module {repeated[0]}", field="modules", remedy="pass only one")
+            self._latest = table, replacements
+        return self._latest[1]
+
+
+def install(tree: Tree, replacements: Iterable[Replacement]) -> Tree:
+    """Return the state in which the local files are the active modules."""
+    draft = StateDraft(tree)
+    for item in replacements:
+        if manifest := with_new_version(manifest_of(item.module, "modules"), tree):
+            install_modules(draft, [genesis_module(manifest, item.module.code)])
+    return draft.tree()
+
+
+def _compare(path: Path, code: LoadedModule, tree: Tree) -> Replacement:
+    module = build_module(code, native=True)
+    manifest: Any = manifest_of(module, "modules")
+    module_id, draft = manifest["module_id"], StateDraft(tree)
+    script = code if isinstance(code, ScriptSource) else None
+    describe = functools.partial(LocalFile, path=path, module_id=module_id)
+    active = ActiveRecord.read(tree, module_id)
+    if active is None:
+        note = f"the world had no module {module_id}, so {path.name} was added"
+        if table := open_table(tree):
+            names = " or ".join(other.module_id for other in table.modules)
+            note += f"; to replace {names}, give the file that name"
+        return Replacement(describe(status="new"), module, script, b"", (note,))
+    old: Any = draft.existing(RegistryRecord, module_id, active.version).manifest
+    deployed = read_artifact(draft, old["wasm_hash"]) or b""
+    if not isinstance(code, ScriptSource):
+        status = "edited" if with_new_version(manifest, tree) else "deployed"
+        return Replacement(describe(status=status), module, None, deployed, ())
+    if content_id(module.code) == old["wasm_hash"] or _has_source(deployed, module_id, code):
+        return Replacement(describe(status="deployed"), genesis_module(old, deployed), script, deployed, ())
+    notes = _compare_parameters(path, module.code, deployed)
+    # Another release may have adapted the same source differently for its interpreter.
+    is_comparable = _functions_of(deployed).endswith(_functions_of(module.code)[_STUB_BYTES:])
+    if is_comparable:
+        manifest["limits"] |= old.get("limits", {})
+    file = describe(status="edited" if is_comparable or notes else "unknown")
+    return Replacement(file, genesis_module(manifest, module.code), script, deployed, notes)
+
+
+def _has_source(deployed: bytes, module_id: str, code: ScriptSource) -> bool:
+    """Return whether a module was built from these files. Its memory has the text of each, between zero bytes."""
+    from agentworld_sandbox.scripts import collect_files  # it needs wasmtime, which is optional
+
+    with tempfile.TemporaryDirectory() as directory, alone:
+        for name, content in code.imports.items():
+            Path(directory, f"{name}.py").write_bytes(content)
+        files = collect_files(module_id, code.path.name, code.source, Path(directory), native=True)
+    return all(text and b"\0" + text + b"\0" in deployed for _, name, text in files if not name.startswith("<"))
+
+
+def _functions_of(code: bytes) -> bytes:
+    return b"".join(body.rest() for section, body in sections_of(code) if section == _CODE_SECTION)
+
+
+def _compare_parameters(path: Path, local: bytes, deployed: bytes) -> tuple[str, ...]:
+    old = _parameters_of(deployed)
+    return tuple(
+        f"the world had {name} = {old[name]}, but {path.name} has {value}"
+        for name, value in _parameters_of(local).items()
+        if old.get(name, value) != value
+    )
+
+
+def _parameters_of(code: bytes) -> dict[str, object]:
+    try:
+        return dict(json.loads(custom_section(code, DESCRIPTION))["parameters"])
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return {}  # the description is optional, and the kernel does not validate it

@@ -1,0 +1,130 @@
+"""The results of running recorded actions and beats again."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import field
+from pathlib import Path
+from typing import Any
+
+from agentworld_client.json_format import document
+from agentworld_core.dataclass import dataclass
+
+_PLACES = re.compile(r'File "[^"]*", line \d+(, in \w+)?: | \((called from|last row read:) .*')
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outcome:
+    """The effects of an action or a beat, including those of the rules that its events have triggered.
+
+    - ``code`` and ``message``: the refusal, as in a receipt. They are empty for an accepted action and for a beat.
+    - ``results``: the values that the rules have returned, by module id.
+    - ``failures``: the module id, the code and the text of each failed call.
+    - ``events``: the kind and the payload of each event, except for the events that the other fields describe.
+    - ``changes``: the values before and after, by state key, such as ``row/town/people/ada``. It has the rows and the
+      states of modules. None stands for a missing row.
+    """
+
+    code: str
+    message: str
+    results: Mapping[str, Any]
+    failures: tuple[tuple[str, str, str], ...]
+    events: tuple[tuple[str, Any], ...]
+    changes: Mapping[str, tuple[Any, Any]]
+
+    @property
+    def ok(self) -> bool:
+        """Whether the action was accepted, and no rule has failed."""
+        return not self.code and not self.failures
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the outcome as a JSON object."""
+        return {
+            "ok": self.ok,
+            "code": self.code,
+            "message": self.message,
+            "results": document(dict(self.results)),
+            "failures": [{"module_id": module, "code": code, "detail": text} for module, code, text in self.failures],
+            "events": [{"kind": kind, "payload": document(payload)} for kind, payload in self.events],
+            "changes": [
+                {"key": key, "before": document(before), "after": document(after)}
+                for key, (before, after) in self.changes.items()
+            ],
+        }
+
+
+@dataclass(frozen=True, kw_only=True)
+class LocalFile:
+    """A file that has taken the place of a module.
+
+    ``status`` compares it with the code at that height: ``deployed``, ``edited``, ``new`` if the world had no such
+    module, or ``unknown`` if another release has built the module and its source cannot be compared.
+    """
+
+    path: Path
+    module_id: str
+    status: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Rerun:
+    """A recorded action or beat that has run again. ``outcome`` is the new outcome, and ``recorded`` the original one.
+
+    A beat has the kind ``step.beat``, and an empty ``action_id`` and ``actor``. ``prints`` is the text that the local
+    files have printed. ``error`` is their first exception, for ``pdb.post_mortem``, and ``traceback`` has the text of
+    all. ``notes`` are remarks for the reader, for example that no rule was called. ``exercised`` tells whether a
+    local file was called or has changed the outcome.
+    """
+
+    height: int
+    time_ms: int
+    action_id: str
+    actor: str
+    kind: str
+    payload: Any
+    files: tuple[LocalFile, ...]
+    recorded: Outcome
+    outcome: Outcome
+    prints: str = ""
+    traceback: str = ""
+    error: BaseException | None = field(default=None, compare=False)
+    notes: tuple[str, ...] = ()
+    exercised: bool = False
+
+    @property
+    def differences(self) -> tuple[str, ...]:
+        """The names of the fields in which the two outcomes differ. A failure that has only moved is the same."""
+        recorded, new = _comparable(self.recorded), _comparable(self.outcome)
+        # Python considers 1, 1.0 and True equal, but the world does not.
+        return tuple(name for name in recorded if repr(recorded[name]) != repr(new[name]))
+
+    @property
+    def same(self) -> bool:
+        """Whether the outcome equals the recorded one."""
+        return not self.differences
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the result as a JSON object."""
+        names = ("height", "time_ms", "action_id", "actor", "kind", "same", "prints", "traceback")
+        return {
+            **{name: getattr(self, name) for name in names},
+            "payload": document(self.payload),
+            "files": [{"path": str(f.path), "module_id": f.module_id, "status": f.status} for f in self.files],
+            "differences": list(self.differences),
+            "recorded": self.recorded.as_dict(),
+            "outcome": self.outcome.as_dict(),
+            "notes": list(self.notes),
+        }
+
+
+def _comparable(outcome: Outcome) -> dict[str, Any]:
+    return {
+        "code": outcome.code,
+        "message": "" if outcome.failures else outcome.message,  # it repeats the text of the failure
+        "results": dict(outcome.results),
+        # A long text is cut at a point that depends on the length of its places.
+        "failures": [[module, code, _PLACES.sub("", text)[:80]] for module, code, text in outcome.failures],
+        "events": list(outcome.events),
+        "changes": {key: after for key, (_, after) in outcome.changes.items()},
+    }

@@ -1,0 +1,207 @@
+"""Recorded actions and beats run again, with the deployed rules or with edited ones."""
+
+import lzma
+import re
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from agentworld.debugging import find_changes, rerun
+from agentworld.debugging.block import rerun_block
+from agentworld.debugging.history import rerun_range
+from agentworld.debugging.local_rules import LocalRules
+from agentworld.sources import open_source, run_to_completion
+from agentworld.world import World
+from agentworld_client.audit.history import Step
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.block import execute
+from agentworld_core.ledger.solo import solo_header
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")]
+
+COMPAT = Path(__file__).parents[2] / "compat"
+SHOP = """from agentworld import chance, emit, every_beat, migration, on, refuse, rows, start
+from prices import PRICE
+FEE = 1
+start({"sold": 0})
+people = rows("people")
+print("top level")
+
+@on("shop.buy")
+def buy(state, action, count: int):
+    print("buy", count, state["sold"])
+    if count == 0:
+        refuse("too few")
+    if count == 13:
+        people["nobody"]
+    while count == 99:
+        pass
+    state["sold"] += count
+    people[action.actor] = {"paid": count * PRICE + FEE}
+    emit("shop.sold")
+    return [chance(10**9), action.time_ms]
+
+@every_beat()
+def first(state):
+    print("first")
+
+@every_beat()
+def second(state):
+    print("second")
+    state["missing"]
+
+@every_beat()
+def third(state):
+    print("third")
+    state["luck"] = chance(10**9)
+"""
+TAX = """from agentworld import chance, on_event
+@on_event("shop.sold")
+def tax(state, event):
+    print("tax")
+    state["draw"] = chance(10**9)
+"""
+
+
+def write(directory, shop=SHOP, price=5):
+    for name, text in {"shop": shop, "tax": TAX, "prices": f"PRICE = {price}\n"}.items():
+        (directory / f"{name}.py").write_text(text)
+    return [directory / "shop.py", directory / "tax.py"]
+
+
+def record(files):
+    world = World(files, fuel_limit=10_000_000)
+    ada = world.agent("ada")
+    counts = [1, 2, 0, 13, 99, 3]
+    receipts = world.step([ada.action("shop.buy", count=count) for count in counts], ms=1000)
+    return world, dict(zip(counts, receipts, strict=True))
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    files = write(tmp_path_factory.mktemp("shop"))
+    return *record(files), files
+
+
+def test_an_action_runs_with_its_recorded_state_time_and_draws(shop, tmp_path):
+    world, receipts, files = shop
+    world.export(tmp_path / "world.tar")
+    for source in (world, tmp_path / "world.tar"):
+        run = rerun(source, receipts[3], files)
+        assert (run.same, run.prints, run.notes) == (True, "buy 3 3\ntax\n", ())
+        assert run.outcome.results == receipts[3].results
+        assert run.outcome.changes["row/shop/people/ada"] == ({"paid": 11}, {"paid": 16})
+        assert [file.status for file in run.files] == ["deployed", "deployed"]
+        assert find_changes(source, files) == []
+
+
+def test_code_from_the_ledger_runs_only_in_the_sandbox(shop):
+    world, receipts, _ = shop
+    run = rerun(world, receipts[13])
+    assert (run.same, run.prints, run.error, run.outcome.code) == (True, "", None, "rule_failed")
+
+
+@pytest.mark.parametrize(("count", "error"), [(0, "NoneType"), (13, "KeyError"), (99, "OutOfFuel")])
+def test_refusing_failing_and_endless_rules_show_their_prints(shop, count, error):
+    world, receipts, files = shop
+    run = rerun(world, receipts[count], files)
+    assert (run.same, run.outcome.ok, run.prints, type(run.error).__name__) == (True, False, f"buy {count} 3\n", error)
+
+
+def test_a_debugger_stops_once_and_only_in_the_chosen_call(shop, tmp_path, monkeypatch):
+    world, receipts, _ = shop
+    files = write(tmp_path, "\n" + SHOP.replace("print(", "breakpoint(); print("))
+    stops = []
+    monkeypatch.setattr(sys, "breakpointhook", lambda: stops.append(sys._getframe(1).f_code.co_name))
+    assert rerun(world, receipts[2], files).files[0].status == "edited"
+    beat = rerun(world, world.height, files)
+    assert (beat.prints, beat.traceback.count("File ")) == ("first\nsecond\nthird\n", 1)
+    assert find_changes(world, files) == []  # although the failures have moved by a line
+    assert stops == ["buy", "first", "second", "third"]
+
+
+def test_a_change_affects_neither_later_actions_nor_the_draws_for_events(tmp_path, monkeypatch):
+    monkeypatch.setattr("agentworld.world._random_seed_of", lambda *_: "")
+    world, receipts = record(write(tmp_path))
+    edit = '    if count == 1:\n        emit("shop.first")\n        state["sold"] += 50\n    while'
+    (run,) = find_changes(world, write(tmp_path, SHOP.replace("    while", edit)))
+    assert (run.action_id, run.differences) == (receipts[1].action_id, ("events", "changes"))
+    assert run.outcome.changes["modstate/tax"] == run.recorded.changes["modstate/tax"]
+
+
+def test_new_migrations_finish_first_and_new_subscriptions_apply(shop, tmp_path):
+    world, receipts, _ = shop
+    added = """
+@migration("cents", people)
+def cents(state, key, row):
+    row["paid"] *= 100
+@on("agent.register")
+def greet(state, action):
+    rows("guests")[action.actor] = 1
+"""
+    files = write(tmp_path, SHOP + added)
+    assert rerun(world, receipts[3], files).outcome.changes["row/shop/people/ada"] == ({"paid": 1100}, {"paid": 16})
+    assert [run.outcome.changes for run in find_changes(world, files)] == [{"row/shop/guests/ada": (None, 1)}]
+
+
+@pytest.mark.long
+def test_a_block_that_used_up_its_budget_has_no_changes(shop):
+    world = World(shop[2], fuel_limit=10_000_000)
+    ada, chain = world.agent("ada"), world._chain
+    actions = [ada.action("shop.buy", count=count) for count in [99] * 21 + [1]]
+    # A leader would split this block, but validators accept it.
+    previous = chain.blocks[-1][0]
+    batch = replace(previous.batch, actions=tuple(actions))
+    execution = execute(chain.state, batch, solo_header(chain.state, chain._signer, time_ms=world.time_ms))
+    bundle = replace(previous, block=execution.block, batch=batch)
+    step = Step(bundle, execution.events, chain.state.tree, execution.chain_after(bundle.block))
+    runs = rerun_block(step, LocalRules(shop[2]))
+    assert "used up" in runs[-1].outcome.message
+    assert all(run.same for run in runs)
+
+
+def test_a_file_does_not_apply_before_the_first_deployment_of_its_module(shop):
+    world, rules = World(), LocalRules(shop[2])
+    with pytest.warns(Warning, match="shop.buy"):
+        world.step(world.agent("ada").action("shop.buy", count=1))
+    step = Step(*world._chain.blocks[1][:2], world._chain.state_at(1), world._chain.state)
+    assert [run.same for run in rerun_block(step, rules)] == [False]
+    assert [run.same for run in rerun_block(step, rules, later=shop[0]._chain.state.tree)] == [True]
+
+
+def test_an_edited_import_or_parameter_is_not_the_deployed_code(shop, tmp_path):
+    tree, files = shop[0]._chain.state.tree, shop[2]
+    assert LocalRules(write(tmp_path, price=6)).compare(tree)[0].file.status == "edited"
+    assert LocalRules(files, {"FEE": 2}).compare(tree)[0].notes == ("the world had FEE = 1, but shop.py has 2",)
+
+
+@pytest.mark.parametrize(("target", "text"), [(1, "no beat"), (0, "from 1 to 2"), ("0" * 64, "not found")])
+def test_a_missing_target_is_explained(shop, target, text):
+    with pytest.raises(AgentWorldError, match=text):
+        rerun(shop[0], target)
+
+
+async def rerun_all(place, files=()):
+    async with open_source(str(place), token=None, ca_file=None) as source:
+        return [run async for run in rerun_range(source, await source.genesis(), LocalRules(files))]
+
+
+@pytest.mark.parametrize("release", [pytest.param(n, marks=pytest.mark.long) for n in (2, 3)] + [4])
+def test_a_script_that_an_older_release_built_is_recognized(release, tmp_path):
+    maker = (COMPAT / "make-rules-archive").read_text()
+    script = tmp_path / re.search(r"\w+\.py", maker)[0]
+    script.write_text(maker.split('RULES = """')[1].split('"""')[0])
+    archive = tmp_path / "rules.tar"
+    archive.write_bytes(lzma.decompress((COMPAT / f"release-{release}/rules.tar.xz").read_bytes()))
+    runs = run_to_completion(rerun_all(archive, script))
+    assert {(run.same, run.files[0].status) for run in runs} == {(True, "deployed")}
+
+
+@pytest.mark.parametrize("release", [pytest.param(n, marks=pytest.mark.long) for n in (1, 2, 3)] + [4])
+def test_every_action_in_a_data_directory_repeats_its_outcome(release, tmp_path):
+    subprocess.run(["tar", "xf", COMPAT / f"release-{release}/world.tar.xz", "-C", tmp_path], check=True)
+    (directory,) = tmp_path.iterdir()
+    assert {run.same for run in run_to_completion(rerun_all(directory))} == {True}
