@@ -86,7 +86,7 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
 
 def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town: Town, tmp_path: Path) -> None:
     rules = tmp_path / "town.py"
-    rules.write_text((town.repository / RULES).read_text().replace(HARVEST, f"breakpoint(); {HARVEST}"))
+    rules.write_text((town.repository / RULES).read_text().replace(HARVEST, f"breakpoint()\n    {HARVEST}"))
     start = town.read("tip").height
     town.harvest("debugged")
     actions = [action for bundle in town.read("blocks", str(start)) for action in bundle.batch.actions]
