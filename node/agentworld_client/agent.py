@@ -6,6 +6,7 @@ Requests and event streams reconnect automatically after an interruption.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
@@ -36,6 +37,7 @@ from agentworld_client.player import (
     visible_blocks,
 )
 from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
+from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_client.submit import Agent
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.util.numpy_values import to_builtin
@@ -51,7 +53,7 @@ from agentworld_core.world.state import AgentCount, AgentRecord, start_positions
 
 __all__ = ["DEFAULT_GATEWAY", "ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
 
-DEFAULT_GATEWAY = "http://127.0.0.1:8080"
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -316,10 +318,13 @@ async def connect(
     them. With a player token, omit both: the token names the agent.
 
     ``gateway`` is one address, or several separated by commas. It defaults to the environment variable
-    AGENTWORLD_GATEWAY, and then to this machine. ``key`` is a private key file or a signer. Without it, a key is
-    generated for each agent and stored for the next run. If the environment variable AGENTWORLD_KEY_SEED_FILE names a
-    file, each agent's key is derived from the seed in that file instead. An agent that still has the key of the
-    previous seed moves to the current one, which takes a block.
+    AGENTWORLD_GATEWAY, then to the world of the project in the current directory, and then to port 8080 of this
+    machine. NotAvailable is raised if the project's world is stopped and another project's has that port.
+
+    ``key`` is a private key file or a signer. Without it, a key is generated for each agent and stored for the next
+    run. If the environment variable AGENTWORLD_KEY_SEED_FILE names a file, each agent's key is derived from the seed in
+    that file instead. An agent that still has the key of the previous seed moves to the current one, which takes a
+    block.
 
     ``token`` or ``token_file`` gives the bearer token for a world with access control, and ``ca_file`` the CA of its
     certificate. They default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE. A player's link with
@@ -328,7 +333,11 @@ async def connect(
     If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
     restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.
     """
-    url = gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
+    url = gateway or os.environ.get("AGENTWORLD_GATEWAY")
+    if not url:
+        url, notice = choose_gateway()
+        if notice:
+            log.warning("%s", notice)
     # Each agent may have an event stream and a submission open at the same time. Stay below the common limit of 1,024
     # open files.
     connections = 100 if agents is None else 900

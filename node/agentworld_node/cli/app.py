@@ -32,7 +32,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output, print_json
-from agentworld_node.cli.local_worlds import explain_unreachable
+from agentworld_node.cli.local_worlds import explain_unreachable, print_note
 from agentworld_node.cli.options import OutputOption
 from agentworld_node.cli.registry import ALIASES, GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_node.cli.release import checked_version, print_version
@@ -57,10 +57,17 @@ class Command(TyperCommand):
     """
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. If it has the option --gateway, first decide how it reaches a protected local world."""
+        """Run the command. If it has the option --gateway, first decide which world it reaches, and how."""
         if ctx.params.keys() & {"gateway", "gateways"}:
+            from agentworld_node.cli.default_gateway import use_project_gateway
             from agentworld_node.cli.owner_access import choose_access
 
+            try:
+                if notice := use_project_gateway(ctx):
+                    print_note(notice)
+            except AgentWorldError as error:
+                _print_failure(error, Output(ctx.params["output"]))
+                raise typer.Exit(_exit_code(error)) from None
             choose_access(ctx)
         return super().invoke(ctx)
 

@@ -15,6 +15,7 @@ from agentworld_client.description import actions_of, field_text
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.actions import PAYLOADS
+from agentworld_node.cli.default_gateway import use_project_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 from agentworld_node.cli.owner_access import choose_access
 
@@ -33,6 +34,10 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
     if "COMP_CWORD" in os.environ:  # bash splits words at ":" and "=", and replaces only the last part.
         *earlier_words, current_word = _bash_words()
         parsed = context.command.make_context("submit", earlier_words[2:], resilient_parsing=True)
+    try:
+        use_project_gateway(parsed)
+    except AgentWorldError:
+        return []  # the command itself will explain why it has no world
     choose_access(parsed)
     params = parsed.params
     schemas = asyncio.run(_fetch_schemas(params.get("gateway") or DEFAULT_GATEWAY))

@@ -13,11 +13,14 @@ import json
 import os
 import re
 import shlex
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from agentworld_client.projects import DATA_VARIABLE as DATA_VARIABLE  # noqa: PLC0414 - re-exported
+from agentworld_client.projects import INDEX_DIR, deployed_files, index_files, read_index, read_json_object, select_own
 from agentworld_client.util.files import user_data_dir
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
@@ -27,9 +30,7 @@ if TYPE_CHECKING:
     from agentworld_node.supervisor.manifests import ManifestSet
     from agentworld_node.supervisor.status import WorldState
 
-DATA_VARIABLE = "AGENTWORLD_DATA"
 MANIFESTS_FILE = "world.json"
-INDEX_DIR = ".known"
 
 
 def default_base_dir() -> Path:
@@ -70,7 +71,9 @@ class LocalWorld:
 def world_dir_by_name(name: str, data: Path | None, *, prefer_running: bool = False) -> Path:
     """Return the directory of the world that ``agentworld list`` shows as ``name``.
 
-    A world in the default location takes precedence over others with its name, and the name over AGENTWORLD_DATA.
+    Among worlds with one name, the world in the default location comes first, and then that of the current project. The
+    name takes precedence over AGENTWORLD_DATA.
+
     Raises InvalidField if the name is still ambiguous, or if ``--data`` was given explicitly as well.
     """
     if data is not None and str(data) != os.environ.get(DATA_VARIABLE):
@@ -82,9 +85,14 @@ def world_dir_by_name(name: str, data: Path | None, *, prefer_running: bool = Fa
         )
     default_dir = default_base_dir() / check_id(name, field="WORLD")
     worlds = [world for world in local_worlds() if world.name == name or world.folder == default_dir]
+    own = [world for world in project_worlds() if world in worlds]
+    if own:
+        worlds = [world for world in worlds if world in own or world.folder == default_dir]
     if prefer_running:
         worlds = [world for world in worlds if world.running] or worlds
     if not worlds or any(world.folder == default_dir for world in worlds):
+        if own:
+            note_other_project(default_dir)
         return default_dir
     if len(worlds) > 1:
         choices = [
@@ -129,33 +137,85 @@ def record_world(world_dir: Path, project: str) -> None:
     try:
         entry_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path in entry_file.parent.glob("*.json"):
-            if not Path(_read_json_object(path).get("folder", "")).exists():
+            if not Path(read_json_object(path).get("folder", "")).exists():
                 path.unlink(missing_ok=True)
-        entry_file.write_text(
-            json.dumps({"folder": str(world_dir.absolute()), "project": project or project_of(world_dir)})
-        )
+        entry = {"project": "", **read_json_object(entry_file), "folder": str(world_dir.absolute())}
+        if project:
+            entry.update(project=project, started_in=str(Path.cwd()) if Path.cwd() in Path(project).parents else "")
+        entry_file.write_text(json.dumps(entry))
     except OSError:
         return  # The index is optional, so a world can run without a writable home directory.
 
 
 def project_of(world_dir: Path) -> str:
     """Return the directory of the manifests that a world was last run from, or an empty string if it is unknown."""
-    return _read_json_object(_index_file(world_dir)).get("project", "")
+    return read_json_object(_index_file(world_dir)).get("project", "")
+
+
+def project_worlds() -> list[LocalWorld]:
+    """Return the worlds of the project in the current directory: first the running ones, led by the default port."""
+    own = sorted(select_own(read_index()), key=lambda entry: (not entry.gateway, not entry.has_default_port))
+    return [world for entry in own if (world := local_world(entry.folder)) is not None]
+
+
+def project_world() -> LocalWorld | None:
+    """Return the first of ``project_worlds``, or None outside a project."""
+    return next(iter(project_worlds()), None)
+
+
+def rule_files_of(world_dir: Path) -> list[Path]:
+    """Return the existing Python files that ``dev`` has deployed to a world, the most recent first."""
+    return [file for file in deployed_files(world_dir) if file.suffix == ".py" and file.is_file()]
+
+
+def _is_own(world_dir: Path) -> bool:
+    return any(world.folder.resolve() == world_dir.resolve() for world in project_worlds())
+
+
+def print_note(text: str) -> None:
+    """Print a remark on standard error, where it does not disturb JSON output."""
+    sys.stderr.write(f"note: {text}\n")
+
+
+def note_other_project(world_dir: Path) -> None:
+    """Tell the user if a world belongs to another project than that of the current directory."""
+    if (project := project_of(world_dir)) and not _is_own(world_dir):
+        print_note(f"using the world of {project}")
+
+
+def check_implicit_world(world_dir: Path) -> Path:
+    """Return the directory of a world that the user has not named, with a note if it is another project's.
+
+    Raises InvalidField instead if the current project has a world of its own.
+    """
+    own, project = project_world(), project_of(world_dir)
+    if own is not None and project and not _is_own(world_dir):
+        raise InvalidField(
+            f"is required, because the default would be the world of another project, {project}",
+            field="WORLD",
+            remedy=f"add `{world_arguments(own.folder)}` for this project's world, which is"
+            f" {'running' if own.running else 'stopped'}, or `{world_arguments(world_dir)}` for the other",
+        )
+    note_other_project(world_dir)
+    return world_dir
 
 
 def only_running_world_dir(*, command: str = "down") -> Path:
     """Return the directory of the only running world, or raise NotAvailable if there is none or more than one.
 
-    A world outside the default location may have been started for another purpose, so it is considered only if
-    AGENTWORLD_DATA names it. ``command`` is the command to suggest in the error.
+    The worlds of the current project come first. Any other world outside the default location may have been started
+    for another purpose, so it is considered only if AGENTWORLD_DATA names it. ``command`` is the command to suggest in
+    the error.
     """
     env_dir = os.environ.get(DATA_VARIABLE)
     running = [world.folder for world in local_worlds() if world.running]
     candidates = [
         world_dir for world_dir in running if world_dir.parent == default_base_dir() or str(world_dir) == env_dir
     ]
+    own = [world.folder for world in project_worlds() if world.running]
+    candidates = [world_dir for world_dir in own if world_dir in candidates] or own or candidates
     if len(candidates) == 1:
-        return candidates[0]
+        return check_implicit_world(candidates[0])
     if not running:
         raise NotAvailable(
             "no world is running on this machine", field="WORLD", remedy="run `agentworld list` to see all local worlds"
@@ -170,10 +230,11 @@ def only_running_world_dir(*, command: str = "down") -> Path:
 async def node_url(node_id: str) -> str:
     """Return the URL of a node of a local world, or raise NotFound with a list of the available nodes."""
     node_ids: list[str] = []
-    for world in local_worlds():
+    for world in dict.fromkeys([*project_worlds(), *local_worlds()]):  # copies of a project have the same node IDs
         state = await _fetch_state(world.folder)
         for node in () if state is None else state.nodes:
             if node.node_id == node_id and node.url:
+                note_other_project(world.folder)
                 return node.url
             node_ids.append(node.node_id)
     remedy = f"use one of {', '.join(node_ids)}" if node_ids else "specify the node's address with --gateway"
@@ -209,10 +270,13 @@ def explain_unreachable(error: AgentWorldError) -> None:
     worlds = [world for world in local_worlds() if world.gateway]
     url_match = re.search(r" (https?://\S+:\d+)\b", error.message)
     port = loopback_port(url_match[1]) if url_match is not None else None
-    for world in sorted(worlds, key=lambda world: not world.running):
+    own = project_worlds()
+    for world in sorted(worlds, key=lambda world: (not world.running, world not in own)):
         if port is not None and port == loopback_port(world.gateway):
             error.message = f"the world {world.name} is stopped"
             error.remedy = f"start it with `agentworld up {world_arguments(world.folder)}`"
+            if own and world not in own and not own[0].running:
+                error.remedy += f", or this project's world with `agentworld up {world_arguments(own[0].folder)}`"
             if world.running:
                 error.message = f"the world {world.name} is running, but its gateway is not responding yet"
                 error.remedy = "try again in a few seconds, or run `agentworld status` to find the cause"
@@ -230,7 +294,7 @@ def explain_unreachable(error: AgentWorldError) -> None:
 def node_dir_for_port(port: int, world_dir: Path) -> Path | None:
     """Return the directory of the world's node whose client port is ``port``, or None."""
     configs = (world_dir / "nodes").glob("*/config.json")
-    return next((file.parent for file in configs if str(_read_json_object(file).get("http_port")) == str(port)), None)
+    return next((file.parent for file in configs if str(read_json_object(file).get("http_port")) == str(port)), None)
 
 
 async def _fetch_state(world_dir: Path) -> WorldState | None:
@@ -249,9 +313,7 @@ async def _fetch_state(world_dir: Path) -> WorldState | None:
 def candidate_dirs() -> Iterator[Path]:
     """Yield the possible world directories: from AGENTWORLD_DATA, the default location and the index."""
     env_dir = os.environ.get(DATA_VARIABLE)
-    indexed = [
-        _read_json_object(path).get("folder") for path in sorted((default_base_dir() / INDEX_DIR).glob("*.json"))
-    ]
+    indexed = [read_json_object(path).get("folder") for path in index_files()]
     candidates = [Path(env_dir)] if env_dir else []
     candidates += sorted(default_base_dir().glob("*"))
     candidates += [Path(path) for path in indexed if path]
@@ -287,12 +349,3 @@ def _index_file(world_dir: Path) -> Path:
     """Return the path of the index file for a world's directory."""
     digest = hashlib.sha256(os.fsencode(world_dir.resolve())).hexdigest()
     return default_base_dir() / INDEX_DIR / f"{digest[:16]}.json"
-
-
-def _read_json_object(path: Path) -> dict[str, str]:
-    """Return the JSON object in a file, or an empty dict if the file is unreadable or not an object."""
-    try:
-        document = json.loads(path.read_text())
-    except (OSError, ValueError):
-        return {}
-    return document if isinstance(document, dict) else {}

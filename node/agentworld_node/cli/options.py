@@ -11,11 +11,11 @@ from typing import Annotated
 
 import typer
 
+from agentworld_client.projects import DEFAULT_GATEWAY as DEFAULT_GATEWAY  # noqa: PLC0414 - re-exported
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import DATA_VARIABLE
 
-DEFAULT_GATEWAY = "http://127.0.0.1:8080"
 NODE_DATA = ("--node-data", "--data")
 """The option names for a node's data directory. In other commands, ``--data`` means the directory of a whole world."""
 
@@ -33,7 +33,7 @@ Gateway = Annotated[
         "-g",
         envvar="AGENTWORLD_GATEWAY",
         metavar="URL",
-        help="Gateway URL, or several URLs separated by commas.",
+        help="Gateway URL, or several URLs separated by commas. In a project, its world is the default.",
     ),
 ]
 Node = Annotated[

@@ -30,7 +30,8 @@ def choose_access(context: Any) -> None:
     has_token = any(os.environ.get(name, "").strip() for name in (TOKEN_VARIABLE, TOKEN_FILE_VARIABLE))
     is_owner = not has_token and (source != "COMMANDLINE" or bool(context.params.get("node")))
     set_endpoint_finder(find_owner_endpoint if is_owner else None)
-    if has_token and source == "DEFAULT" and context.params[option] and (url := _default_gateway_with_tls()):
+    is_default = source == "DEFAULT" and context.params[option] in (DEFAULT_GATEWAY, [DEFAULT_GATEWAY])
+    if has_token and is_default and (url := _default_gateway_with_tls()):
         context.params[option] = [url] if option == "gateways" else url
 
 

@@ -7,8 +7,17 @@ import shlex
 from pathlib import Path
 
 from agentworld_client.credentials import find_replacement
+from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_client.util.redaction import without_token
-from agentworld_node.cli.options import DEFAULT_GATEWAY
+from agentworld_core.errors import AgentWorldError
+
+
+def implied_gateway() -> str | None:
+    """Return the default gateway, or None if a command in this directory would not use it without being told to."""
+    try:
+        return DEFAULT_GATEWAY if choose_gateway()[0] == DEFAULT_GATEWAY else None
+    except AgentWorldError:
+        return None
 
 
 def format_command(*arguments: object, gateway: str | None = None, key: Path | None = None) -> str:
@@ -17,7 +26,7 @@ def format_command(*arguments: object, gateway: str | None = None, key: Path | N
     ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default. The
     owner of a protected world gets the variable instead, because a command with ``--gateway`` would need a token.
     """
-    default_gateways = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
+    default_gateways = None, os.environ.get("AGENTWORLD_GATEWAY") or implied_gateway()
     options: list[object] = []
     if key is not None:
         options += ["--key", key]

@@ -22,14 +22,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar
 
+from agentworld_client.projects import LOCK_FILE as LOCK_FILE  # noqa: PLC0414 - re-exported
+from agentworld_client.projects import RECORD_FILE as RECORD_FILE  # noqa: PLC0414 - re-exported
+from agentworld_client.projects import is_running as is_running  # noqa: PLC0414 - re-exported
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.status import known_fields
 
-RECORD_FILE = "supervisor.json"
-LOCK_FILE = "lock"
 _DELETED_SUFFIX = " (deleted)"
 """The suffix that Linux appends in ``/proc`` to the path of an open file that has been deleted."""
 
@@ -130,21 +131,6 @@ class SupervisorLock:
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
-
-
-def is_running(folder: Path) -> bool:
-    """Return whether a supervisor currently holds the lock of a world directory."""
-    try:
-        descriptor = os.open(folder / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
-        return False  # none of our supervisors can run in a directory that we cannot read
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    finally:
-        os.close(descriptor)
-    return False
 
 
 def write_record(folder: Path, record: SupervisorRecord) -> None:

@@ -21,7 +21,13 @@ from agentworld_node.cli.accounts import (
     select_id_claims,
 )
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.local_worlds import local_world, local_worlds, world_dir_by_name
+from agentworld_node.cli.local_worlds import (
+    check_implicit_world,
+    local_world,
+    local_worlds,
+    project_worlds,
+    world_dir_by_name,
+)
 from agentworld_node.cli.options import Data
 from agentworld_node.supervisor.world_dir import WorldDir
 
@@ -64,12 +70,12 @@ def accounts(
 
 
 def _only_world_dir() -> Path:
-    worlds = local_worlds()
+    worlds = project_worlds() or local_worlds()
     candidates = [world for world in worlds if world.running] or worlds
     if len(candidates) != 1:
-        message = f"is required, because this machine has {len(worlds)} worlds"
+        message = f"is required, because this machine has {len(local_worlds())} worlds"
         raise InvalidField(message, field="--world", remedy=_WORLD_REMEDY)
-    return candidates[0].folder
+    return check_implicit_world(candidates[0].folder)
 
 
 def _read_logs(world_dir: Path) -> Iterator[str]:

@@ -38,8 +38,9 @@ from agentworld_node.cli.local.sharing import default_share_request, share_world
 from agentworld_node.cli.local.supervision import log_to_file, migration_notices
 from agentworld_node.cli.local.world_choice import WorldChoice, check_project, choose_world, store_secrets
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, default_base_dir, local_world, record_world, world_arguments
-from agentworld_node.cli.options import DEFAULT_GATEWAY, MANIFEST_FILES, Data, Detach, OutputOption, Port, Share
+from agentworld_node.cli.options import MANIFEST_FILES, Data, Detach, OutputOption, Port, Share
 from agentworld_node.cli.output import console, errors, print_pairs
+from agentworld_node.cli.suggestions import implied_gateway
 from agentworld_node.cli.world_view import (
     JsonView,
     LiveView,
@@ -298,7 +299,7 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
     variables = {}
     if shutil.which("agentworld") is None or (elsewhere and "VIRTUAL_ENV" in os.environ):
         variables["PATH"] = f"{shlex.quote(str(Path(sys.executable).parent))}:$PATH"
-    if state.gateway != DEFAULT_GATEWAY:
+    if state.gateway != implied_gateway():
         variables["AGENTWORLD_GATEWAY"] = state.gateway
     if Path(state.data).parent != default_base_dir().absolute():
         variables[DATA_VARIABLE] = shlex.quote(state.data)

@@ -1,8 +1,8 @@
 """Choose the world to which ``agentworld dev`` deploys.
 
 A world that the user has named is used as it is. Otherwise ``dev`` must not harm another project: it uses the running
-development world of its first file, or else the world on the default port if it would replace nobody else's rules
-there, or else it starts that development world.
+development world of its first file, or else the current project's world or the world on the default port if it would
+replace nobody else's rules there, or else it starts that development world.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from agentworld_node.cli.local_worlds import (
     local_worlds,
     loopback_port,
     project_of,
+    project_worlds,
     world_arguments,
     world_dir_for_gateway,
 )
@@ -73,12 +74,13 @@ async def choose_target(files: Sequence[Path], gateway: str | None, *, port: int
         if fresh or port not in (None, 0, loopback_port(own.gateway)):
             raise _running_error(own, field="--fresh" if fresh else "--port")
         return Target(gateway=own.gateway)
-    other = _world_on_default_port() if port is None and not fresh else None
+    other = _find_running_world() if port is None and not fresh else None
+    moved = "" if own else _describe_moved_project(files[0])
     if other is None:
-        return Target(port=port, notice="" if own else _describe_moved_project(files[0]))
+        return Target(port=port, notice=moved)
     if obstacle := await _find_obstacle(other, files):
         notice = f"not using the world {other.name} at {other.gateway}, because {obstacle}; --gateway overrides this"
-        return Target(notice=notice)
+        return Target(notice=f"{notice}\n{moved}".strip())
     return Target(gateway=other.gateway)
 
 
@@ -101,7 +103,11 @@ def _running_error(own: LocalWorld, *, field: str) -> InvalidField:
     return InvalidField(f"the development world is running at {own.gateway}", field=field, remedy=remedy)
 
 
-def _world_on_default_port() -> LocalWorld | None:
+def _find_running_world() -> LocalWorld | None:
+    """Return the world that ``up`` runs for the current project, or else the world on the default port."""
+    for world in project_worlds():
+        if world.running and world.folder.parent.name != DEV_WORLDS_DIR:
+            return world
     default_port = loopback_port(DEFAULT_GATEWAY)
     return next(
         (world for world in local_worlds() if world.running and loopback_port(world.gateway) == default_port), None

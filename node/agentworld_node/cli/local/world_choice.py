@@ -1,8 +1,8 @@
 """Selection of the local world and the manifests that a command such as ``up`` operates on.
 
 The order of precedence is: the manifests or the world name on the command line, ``world.yaml`` in the current
-directory, and the only world in the default location. If there is none of these, a new world with one validator is
-chosen.
+directory, and the current project's world or the only world in the default location. If there is none of these, a new
+world with one validator is chosen.
 """
 
 from __future__ import annotations
@@ -22,11 +22,13 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_node.cli.local_worlds import (
+    check_implicit_world,
     default_base_dir,
     default_world_dir,
     local_world,
     local_worlds,
     project_of,
+    project_worlds,
     world_arguments,
     world_dir_by_name,
 )
@@ -93,10 +95,11 @@ def choose_world(name: str | None, files: Sequence[Path], data: Path | None) -> 
         return choose_from_manifests(files, data)
     if data is None:
         worlds = [world for world in local_worlds() if world.folder.parent == default_base_dir()]
+        worlds = [world for world in project_worlds() if world in worlds] or worlds
         if len(worlds) > 1:
             commands = " or ".join(f"`agentworld up {world_arguments(world.folder)}`" for world in worlds)
             raise InvalidField("there are several local worlds", field="WORLD", remedy=f"specify one: {commands}")
-        data = worlds[0].folder if worlds else default_base_dir() / DEFAULT_NAME
+        data = check_implicit_world(worlds[0].folder) if worlds else default_base_dir() / DEFAULT_NAME
     if local_world(data) is not None:
         return WorldChoice(data)
     _refuse_node_data(data)
