@@ -65,7 +65,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         await seen.click("#act", "Join")
         async with seen.submitting_over_a_socket():
             await join(seen, "ivy")
-        await seen.shows("#agents li", "ivy")
+        await seen.shows("#agents > div", "ivy")
         await seen.shows("#details-title", "ivy")
         await seen.run("document.querySelector('#map').focus()")
         await seen.press("ArrowRight")

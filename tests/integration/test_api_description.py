@@ -75,7 +75,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
         await sent("harbour.look", "in block 5", json='{"far": 1}')
         await sent("", "harbour returned pier.walk", other="pier.walk ")
         await sent("agent.move", "in block 7", to="8")
-        await seen.shows("#agents li", "8, 4")
+        await seen.shows("#agents > div", "8, 4")
         key = tmp_path / "world/keys/aurora-governance/g1.pem"
         purse = str(ROOT / "examples/modules/typescript/purse.wasm")
         await seen.put("#kind", "harbour.sail")

@@ -9,6 +9,7 @@ import pytest
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
+from agentworld_client.errors import ActionNotTaken
 from agentworld_client.submit import submit_all
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
@@ -27,16 +28,16 @@ async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Pa
         await seen.put("#details input", "ivy")
         await seen.click("#join-form button")
         await seen.shows("#act", "ivy")
-        await seen.shows("#agents li", "ivy 0, 0")
+        await seen.shows("#agents > div", "ivy 0, 0")
         await seen.run("document.querySelector('#map').focus()")
         await seen.press("ArrowRight")
-        await seen.shows("#agents li", "ivy 1, 0")
+        await seen.shows("#agents > div", "ivy 1, 0")
 
         await seen.put("#height", 1)
         await seen.shows("#height[aria-valuetext^='Block 1,']")
-        await seen.shows("#agents li", "ivy 0, 0")
+        await seen.shows("#agents > div", "ivy 0, 0")
         await seen.click("#live[aria-pressed=false]")
-        await seen.shows("#agents li", "ivy 1, 0")
+        await seen.shows("#agents > div", "ivy 1, 0")
 
         await seen.click("#events button", "0, 0")  # the registration
         await seen.click("#verify")
@@ -164,6 +165,61 @@ async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: P
         await seen.shows("#details .changes", "town players 7 gold 8 → 9")
         await seen.open(f"{state.gateway}/#2-4")
         await seen.shows("#changes li", "players ada gold 100 → 98 (−2)")
+        assert not seen.problems
+
+
+DESK = """
+from agentworld import migration, on, on_event, rows
+
+tickets = rows("tickets")
+
+
+@migration("add-total")
+def add_total(state):
+    state.setdefault("total", 0)
+
+
+@on("desk.open")
+def open_ticket(state, action, title: str, priority: str):
+    state["total"] += 1
+    tickets[str(state["total"])] = {"title": title, "by": action.actor, "hours": {"low": 8}[priority]}
+
+
+@on_event("step.beat")
+def expire(state, event):
+    if "3" in tickets:
+        state["late"] += 1
+"""
+
+
+async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tmp_path: Path) -> None:
+    modules = [{"moduleId": "desk", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "desk", "key": "w"}}}]
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
+        code, manifest = build_script("desk.py", DESK.encode())
+        beside = tmp_path / "manifests" / "desk"
+        beside.mkdir()
+        (beside / "w").write_bytes(code)
+        (beside / "manifest.json").write_text(json.dumps(manifest))
+        state = await local.up()
+        await seen.open(f"{state.gateway}/")
+        async with connect(state.gateway, key=keys.generate(), agents=["ann", "bob"]) as agents:
+            for agent in agents:
+                await agent.register()
+                await agent.act("desk.open", title="printer", priority="low")
+            await seen.shows(".placeless main #modules tr", "2", "bob", "printer")
+            assert "_migrations" not in await seen.run("document.body.innerText")
+            with pytest.raises(ActionNotTaken):
+                await agents[0].act("desk.open", title="fire", priority="urgent")
+            await seen.click("#events button", "urgent")
+            await seen.shows("#details", "title fire")
+            action_id = await seen.run("document.querySelector('#events [aria-current]').parentNode.key.id")
+            await seen.shows("#details .command", f"agentworld debug {action_id} --gateway {state.gateway}")
+            receipt = await agents[0].act("desk.open", title="coffee", priority="low")
+        await seen.click("#events button", "late")
+        height = await seen.run("document.querySelector('#events [aria-current]').parentNode.key.height")
+        await seen.shows("#details .command", f"agentworld debug {height} --gateway")
+        await seen.open(f"{state.gateway}/#{receipt.height}")
+        await seen.shows("#details tr", "ann desk.open", "title coffee")
         assert not seen.problems
 
 

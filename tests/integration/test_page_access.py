@@ -124,7 +124,7 @@ async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node
     await node.apply(clients=ClientRules(anonymous="Read", tokens=GRANTS))
     await register(node, "public")
     await seen.open(f"{node.url}/")
-    await seen.shows("#agents li", "public")
+    await seen.shows("#agents > div", "public")
     assert not await is_visible(seen, "#sign-out")
     await seen.click("#sign-in")
     await seen.click("#sign-in-cancel")

@@ -359,7 +359,7 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
         await other.shows("#details", new_key, last_key)
         await other.click("#verify")
         await other.shows("#details [role=status] .good")
-        await other.click("#agents li button", "gil")
+        await other.click("#agents > div button", "gil")
         await other.shows("#details tr", "Objects")  # the previous panel also has the key, and a button to verify
         await other.shows("#details code", last_key)
         await other.click("#verify")

@@ -131,14 +131,14 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
         await seen.open(f"{state.gateway}/")
         await seen.shows(".town #agents-title span", "100 of 150")
         await seen.shows("#figures", "median 750")
-        assert await seen.run("document.querySelector('#agents li').offsetHeight") < 30, "a long text is cut"
+        assert await seen.run("document.querySelector('#agents > div').offsetHeight") < 30, "a long text is cut"
         await seen.click("#columns button", "gold")
-        await seen.shows("#agents li:first-child", "p149 1,490 0")
+        await seen.shows("#agents > div:first-child", "p149 1,490 0")
         await seen.click("#columns button", "gold")
-        await seen.shows("#agents li:first-child", "p000 0")
+        await seen.shows("#agents > div:first-child", "p000 0")
         for _ in range(2):
             await seen.click("#columns button", "near")
-        await seen.shows("#agents li:first-child", "p149")
+        await seen.shows("#agents > div:first-child", "p149")
 
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register(90, 90)
@@ -166,10 +166,10 @@ async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_pat
             await seen.open(f"{gateway}/")
             await seen.shows("#agents-title", "100 of 1,001")
             await ada.register(1, 1)
-        await seen.shows("#agents li:first-child", "ada")
+        await seen.shows("#agents > div:first-child", "ada")
         assert await seen.run("agents.children.length") < 50
         await seen.run("agents.closest('.scroll').scrollTop = 20")
-        await seen.shows("#agents li:last-child", "p0098")
+        await seen.shows("#agents > div:last-child", "p0098")
         assert not seen.problems
 
 
@@ -212,7 +212,7 @@ async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
             await ada.register(MAX_COORDINATE, MAX_COORDINATE)
             await ada.act("object.create", object_id="ada", data={"color": "lime"})
         await seen.open(f"{gateway}/")
-        await seen.shows("#agents li", "ada")
+        await seen.shows("#agents > div", "ada")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "ada")
         await seen.run("{ written.clear(); for (const _ of [1, 2, 3]) document.querySelector('#in').click(); }")
@@ -230,7 +230,7 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
             state = await local.up()
             await populate(state.gateway, count)
             await seen.open(f"{state.gateway}/")
-            await seen.shows("#agents li", "p002")
+            await seen.shows("#agents > div", "p002")
             await seen.click("#compare")
             await seen.shows("#changes li:has(.added)", "agent p002")
             if local is taxed:
@@ -256,7 +256,7 @@ async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_pa
         gateway = (await local.up()).gateway
         await populate(gateway, 3)
         await seen.open(f"{gateway}/")
-        await seen.shows("#agents li", "p002")
+        await seen.shows("#agents > div", "p002")
         await seen.hold()
         await seen.click("#compare")
         (tmp_path / "broken.json").write_text("{}")

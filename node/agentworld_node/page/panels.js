@@ -3,8 +3,9 @@
 import { diffScenes, diffTableRows } from "./changes.js";
 import { $, el, formatTime, formatTimestamp, setCurrent, syncChildren } from "./dom.js";
 import { showOutcome } from "./outcome.js";
+import { sortedIndexes } from "./people.js";
 import { eventMarks, stateMarks, tableMarks } from "./privacy.js";
-import { stateTables, tableHeading } from "./tables.js";
+import { rowTable, stateTables, tableHeading } from "./tables.js";
 import { scheduleDraw } from "./view.js";
 import {
   decodeModuleState, describeRow, filterIdOf, formatNumber, formatValue, involvesAgent, isNumber, subtract,
@@ -67,7 +68,7 @@ export function showEvents(scene, selection, select, isLive) {
     };
     const [summary, ...consequences] = phrases.map(withMarks);
     const line = el("span", {}, ...summary, ...consequences.map((parts) => el("em", {}, " → ", ...parts)));
-    if (row.refused) line.className = "bad";
+    if (row.refused || row.events.some(({ kind }) => kind === "module.call_failed")) line.className = "bad";
     const time = row.time === null ? [] : [el("i", {}, formatTime(row.time))];
     const cells = [el("i", {}, formatNumber(row.height)), ...time, el("b", { title: row.actor }, row.actor), line];
     return el("li", {}, select ? el("button", { onclick: () => select(row) }, ...cells) : el("p", {}, ...cells));
@@ -117,19 +118,35 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
-/** Show each module's state, table sizes and a chart of one of its numbers. `select` opens a module's details. */
+/** Create the heading and the first rows of a module's table. A table that is too large to load has only a link. */
+function createTablePreview(scene, module, name, count, select) {
+  const rows = scene.tableRows.get(`${module}/${name}`) ?? new Map();
+  const keys = [...rows.keys()];
+  const sortKeys = keys.map((key) => (/^\d{1,15}$/.test(key) ? Number(key) : key));
+  const firstKeys = sortedIndexes(keys.keys(), sortKeys, false, MAX_MODULE_ROWS).map((index) => keys[index]);
+  const prefix = `row/${module}/${name}/`;
+  const table = rowTable(firstKeys.map((key) => [key, rows.get(key)]), {
+    select: (key) => select({ entry: prefix + key }),
+    line: (key, ...path) => ({ key: prefix + key, path }),
+  });
+  const button = { className: "plain mark", hidden: count <= firstKeys.length, onclick: () => select({ module }) };
+  const showAllButton = el("button", button, `Show all ${formatNumber(count)}`);
+  return el("div", {}, tableHeading(name, count, tableMarks(module, name)), table, showAllButton);
+}
+
+/** Show each module's state, table sizes and a chart of one of its numbers. Without a map, its rows come first. */
 export function showModules(scene, select) {
   const ids = [
     ...new Set([scene.versions, scene.modules, scene.series].flatMap((source) => [...source.keys()])),
   ].sort();
   $("modules-title").replaceChildren("Modules ", el("span", { textContent: ids.length ? "" : "none yet" }));
   const create = (id) => {
-    const name = el("button", { className: "plain", textContent: id, onclick: () => select(id) });
+    const name = el("button", { className: "plain", textContent: id, onclick: () => select({ module: id }) });
     const title = el("h3", {}, name, el("span"), el("select"));
-    return el("article", {}, title, el("div", { className: "chart" }), el("div"));
+    return el("article", {}, title, el("div", { className: "previews" }), el("div", { className: "chart" }), el("div"));
   };
   syncChildren($("modules"), ids, (id) => id, create, (box, id) => {
-    const [title, chart, state] = box.children;
+    const [title, previews, chart, state] = box.children;
     const seriesSelect = title.lastChild;
     seriesSelect.previousSibling.replaceChildren(scene.versions.get(id) ?? "", ...stateMarks(id));
     const lines = scene.series.get(id) ?? new Map();
@@ -145,22 +162,23 @@ export function showModules(scene, select) {
     seriesSelect.onchange = () => showModules(scene, select);
     seriesSelect.hidden = chart.hidden = !lines.size;
     if (lines.size) drawLine(chart, lines.get(seriesSelect.value), seriesSelect.value);
-    const limit = document.body.classList.contains("placeless") ? MAX_MODULE_ROWS_WITHOUT_MAP : MAX_MODULE_ROWS;
+    const isPlaceless = document.body.classList.contains("placeless");
+    const limit = isPlaceless ? MAX_MODULE_ROWS_WITHOUT_MAP : MAX_MODULE_ROWS;
     const [encodedState, rowCounts] = [scene.modules.get(id), scene.rowCounts.get(id)];
-    if (
-      state.matches(":active") ||
-      (state.limit === limit && state.encodedState === encodedState && state.rowCounts === rowCounts)
-    )
-      return;
-    Object.assign(state, { limit, encodedState, rowCounts });
+    const renderKey = [encodedState, rowCounts, isPlaceless && scene.rowRevision];
+    if (box.matches(":active") || state.renderKey?.every((input, index) => input === renderKey[index])) return;
+    state.renderKey = renderKey;
     const parts = encodedState
-      ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select(id))
+      ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select({ module: id }))
       : [];
-    for (const [name, count] of Object.entries(rowCounts ?? {}))
-      parts.push(tableHeading(name, count, tableMarks(id, name)));
-    state.replaceChildren(
-      ...(parts.length ? parts : [el("p", { className: "soft", textContent: "No state yet" })]),
-    );
+    const sizes = Object.entries(rowCounts ?? {});
+    if (!parts.length && !sizes.length) parts.push(el("p", { className: "soft", textContent: "No state yet" }));
+    previews.replaceChildren();
+    for (const [name, count] of sizes) {
+      if (isPlaceless) previews.append(createTablePreview(scene, id, name, count, select));
+      else parts.push(tableHeading(name, count, tableMarks(id, name)));
+    }
+    state.replaceChildren(...parts);
   });
 }
 

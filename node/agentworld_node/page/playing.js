@@ -37,7 +37,9 @@ export function showActing(select) {
   }
   if (!me.id || selection.joining) {
     const onJoined = (notice) => (notify(notice, "me"), reopen());
-    const forms = createJoinForms(me, map.center.map(Math.round), onJoined);
+    // The center of a hidden map is not the user's choice, and would make the map appear for everyone.
+    const position = document.body.classList.contains("placeless") ? [0, 0] : map.center.map(Math.round);
+    const forms = createJoinForms(me, position, onJoined);
     // A player's panel has no Close button.
     const cancelButton = el("button", { id: "cancel-join", onclick: () => reopen() }, "Cancel");
     return showDetails("Join this world", ...(session.isPlayer && me.id ? [cancelButton] : []), ...forms);

@@ -46,7 +46,8 @@ export function showPeople(scene, selection, select) {
   const census = recentCensus(scene);
   if (census.height !== scene.height) scheduleDraw();
   const limit = census.names.length > LARGE_WORLD_AGENTS ? visibleRows : MAX_ROWS;
-  const renderKey = [scene, query, order, limit, census, selection];
+  const isTown = document.body.classList.contains("town");
+  const renderKey = [scene, query, order, limit, census, selection, isTown];
   if (renderKey.every((item, index) => item === lastRenderKey[index])) return;
   // Keep the order while the list is hovered, so that rows do not move away under the pointer.
   const isFrozen =
@@ -55,7 +56,6 @@ export function showPeople(scene, selection, select) {
     renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
   lastRenderKey = isFrozen ? renderKey.slice(0, 4) : renderKey;
   const { names } = census;
-  const isTown = document.body.classList.contains("town");
   const columns = census.columns.filter(({ id }) => isTown || id !== "near");
   const matching = [...names.keys()].filter((index) => !query || names[index].toLowerCase().includes(query));
   const values = columns.find(({ id }) => id === order.by)?.values ?? names;
@@ -86,7 +86,7 @@ export function showPeople(scene, selection, select) {
     const click = () => select({ line: { column: id, name, prefix, ...subject } });
     return { id, text: formatNumber(value), title: "Show chart", click, isNumber: true };
   };
-  syncChildren(list, indexes, (index) => names[index], () => el("li", { role: "row" }), (row, index) => {
+  syncChildren(list, indexes, (index) => names[index], () => el("div", { role: "row" }), (row, index) => {
     const agent = names[index];
     const click = () => select({ agent });
     renderCells(row, [{ id: "name", text: agent, click }, ...columns.map((column) => {

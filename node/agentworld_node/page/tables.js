@@ -61,7 +61,7 @@ export function rowTable(entries, { isNamed = true, select, line = () => null } 
   );
   const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))];
   const hasHeader = entries.some(([, row]) => isCollection(row) && !Array.isArray(row));
-  const head = columns.map((name) => el("th", { scope: "col", textContent: typeof name === "string" ? name : "" }));
+  const head = columns.map((name) => (typeof name === "string" ? el("th", { scope: "col" }, name) : el("td")));
   const content = (row, column, name) =>
     column === NAME ? row.get(NAME) : cellContent(row.get(column), line(name, ...(column === VALUE ? [] : [column])));
   const bodyRows = rows.map((row, index) => el("tr", {}, ...columns.map((column) =>

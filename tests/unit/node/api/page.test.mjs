@@ -223,6 +223,16 @@ const still = new Scene(1, ["ada", "bob"].map((id) => ({ key: `agent/${id}`, val
 assert.equal(still.needsMap(), false);
 assert.equal(later.needsMap(), true);
 
+// Automatic start positions do not make a town. A chosen position does, and so does a move, even an earlier one.
+const desk = (...positions) => new Scene(5, [
+  { key: "row/desk/tickets/1", value: {} },
+  ...positions.map((position, index) => ({ key: `agent/a${index}`, value: { position } })),
+]);
+assert.deepEqual([[2, 2], [1, 0], [20, 10]].map((last) => desk([0, 0], [2, 0], last).isTown()), [false, true, true]);
+const walked = desk([0, 0], [2, 0]);
+walked.prependHistory([block(2, [], [event("agent.moved", { agent_id: "a1", to: [2, 0] }, "")])]);
+assert.equal(walked.isTown(), true);
+
 // Prepending earlier blocks adds their rows at the front and does not change the state.
 still.add(block(5, [did("z", "ada", "agent.move")], []));
 const away = event("agent.moved", { agent_id: "bob", to: [9, 9] }, "y");
