@@ -42,9 +42,9 @@ def measure_debug(work_dir: Path, quick: bool) -> list[Result]:
     The towns have 100 residents, one validator, one action in each block, and a beat in every tenth. Every block was
     executed, signed and stored by a node's ledger, without consensus or a network. The action is the last one for a
     gateway and a data directory, because a node deletes old snapshots. In an archive, it is in the middle of the
-    history. Each source has five pairs of runs.
+    history. Each source has five pairs of runs. A quick run has only one town.
     """
-    heights, pairs = ((104, 360), 1) if quick else ((YOUNG_HEIGHT, HEIGHT), 5)
+    heights, pairs = ((POPULATION + 4,), 1) if quick else ((YOUNG_HEIGHT, HEIGHT), 5)
     towns = {height: prepare_town(work_dir if quick else ROOT / "build", height) for height in heights}
     interval = PARAMETERS.snapshot_interval
     commands: dict[str, dict[int, list[str]]] = {"gateway": {}, "data directory": {}, "archive": {}}
@@ -82,7 +82,7 @@ def time_command(command: list[str]) -> float:
 
 def compare(source: str, commands: Mapping[int, list[str]], *, pairs: int) -> Result:
     """Run the commands for the two towns, which are keyed by their heights, in alternating order."""
-    young, old = sorted(commands)
+    young, old = min(commands), max(commands)
     runs = [
         {height: time_command(commands[height]) for height in sorted(commands, reverse=pair % 2 == 1)}
         for pair in range(pairs)
