@@ -39,6 +39,7 @@ from agentworld_node.cli.release import checked_version, print_version
 from agentworld_node.cli.stored_help import CONTEXT_SETTINGS
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
+DIFFERENT, NOTHING_CHECKED = 5, 6
 
 EXIT_CODES = {
     0: "success",
@@ -46,6 +47,8 @@ EXIT_CODES = {
     USAGE: "usage error",
     NO_ANSWER: "no response or timeout",
     NOT_VERIFIED: "verification failed",
+    DIFFERENT: "an outcome would change (`debug` with a range)",
+    NOTHING_CHECKED: "nothing was checked (`debug` with a range)",
     INTERRUPTED: "interrupted",
 }
 
