@@ -5,9 +5,7 @@ from __future__ import annotations
 import atexit
 import functools
 import os
-import tempfile
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +13,7 @@ from agentworld.file_tracking import Origin, RuleFile, load_tracked
 from agentworld.native import read_local_imports
 from agentworld.values import alone
 from agentworld_client._moved import keep_old_names
+from agentworld_client.build_warnings import BuildWarning, issue_warnings
 from agentworld_client.compiled_modules import is_script, read_compiled
 from agentworld_client.util.extras import how_to_install
 from agentworld_client.util.input_files import read_file
@@ -89,24 +88,31 @@ def build_module(module: LoadedModule, *, native: bool) -> GenesisModule:
     """Build a script without reading its files. A compiled module is returned unchanged."""
     if not isinstance(module, ScriptSource):
         return module
+    built, found = build_quietly(module, native=native)
+    issue_warnings(found)
+    return built
+
+
+def build_quietly(module: ScriptSource, *, native: bool) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:
+    """Build a script, and return its warnings instead of issuing them."""
     with alone:
         return _build_cached(module.path, module.source, tuple(sorted(module.imports.items())), native=native)
 
 
 @functools.lru_cache(maxsize=16)
-def _build_cached(path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool) -> GenesisModule:
+def _build_cached(
+    path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool
+) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:
     engine()  # raises a helpful error if wasmtime is missing
     from agentworld_sandbox.scripts import build_script
 
-    with tempfile.TemporaryDirectory() if imports else nullcontext("") as directory:
-        for name, content in imports:
-            Path(directory, f"{name}.py").write_bytes(content)
-        code, manifest = build_script(path.name, source, beside=Path(directory) if imports else None, native=native)
+    found: list[BuildWarning] = []
+    code, manifest = build_script(path.name, source, beside=dict(imports), native=native, report=found.extend)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
         message = f"builds to a module of {len(code)} bytes, but the limit for a genesis is {MAX_GENESIS_MODULE_BYTES}"
         remedy = "pass large data as World(..., rows=...), or create it in a rule, instead of a parameter or start()"
         raise InvalidField(message, field=path.name, remedy=remedy)
-    return genesis_module(manifest, code)
+    return genesis_module(manifest, code), tuple(found)
 
 
 def engine() -> Sandbox:

@@ -22,7 +22,6 @@ from agentworld.chain import MemoryChain
 from agentworld.failures import Reporter, describe_limit_remedy, exceeds_fuel_or_memory, find_limit_remedy
 from agentworld.fast.actions import to_signed
 from agentworld.fast.chain import FastChain
-from agentworld.fast.scripts import FastSandbox
 from agentworld.progress import progress_bar
 from agentworld_client.audit.export import ExportReport
 from agentworld_client.description import description_of
@@ -274,17 +273,7 @@ def _build_error(
     message = f"at height {height}, {difference}"
     if failures:
         message += f"\nIn the kernel, {run.reporter.describe(failures)}"
-    sandbox = run.state.sandbox
-    scripts = sandbox.scripts.values() if isinstance(sandbox, FastSandbox) else ()
-    changed = [name for script in scripts for name in script.changed_globals()]
-    if changed:
-        remedy = (
-            f"the rules have changed a global variable ({', '.join(changed)}), which a real world resets after each "
-            "call; keep this data in the state or in rows"
-        )
-        if limit_remedy:
-            remedy += f". If that is not the cause: {limit_remedy}"
-    elif limit_remedy:
+    if limit_remedy:
         remedy = limit_remedy
     else:
         remedy = (

@@ -674,3 +674,15 @@ def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
                 names = "".join(map(_field_entry, fields))
                 edits.insert(edits.start(fields[0]), f"__annotations__ = ({names}); ".encode())
     return edits.apply()
+
+
+def parse_adapted(text: bytes) -> ast.Module:
+    """Parse the result of ``adapt``. An assigned ``{**a}`` gets its original form back, for the checks of the build."""
+    tree = ast.parse(text)
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Assign | ast.AnnAssign):
+            match node.value:
+                case ast.Call(func=ast.Name(id="_merge"), args=[ast.Dict() as items]):
+                    items.keys = [key if key and ast.unparse(key) != "_Rest()" else None for key in items.keys]
+                    node.value = items
+    return tree

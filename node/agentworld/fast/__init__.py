@@ -8,5 +8,6 @@ An action or a beat takes one of two paths, which share one mutable state (``dra
   handles, and whose events no module receives. ``outputs`` stores the changes of its rules.
 
 ``chain`` puts the actions into unsigned blocks, and ``journal`` builds their receipts and events only on demand.
+``memory``, ``escapes`` and ``caches`` reset the objects of a script between its calls.
 ``stand_ins`` postpones the build of a script for new parameter values.
 """

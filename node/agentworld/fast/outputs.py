@@ -50,6 +50,7 @@ class Handler:
 
     def activate(self) -> Script:
         """Make the script the one that the rule API uses, without the effects of its last call, and return it."""
+        self.resident.memory.reset()
         script = agentworld.script = self.script
         script.cause, script.refusals, script.emits, script.removed = "", [], [], {}
         return script

@@ -1,21 +1,26 @@
 """Rule scripts that stay loaded in this interpreter.
 
 A module starts every call from the same memory, and a native run imitates that by executing the script again. Here the
-script runs once, so a global variable that a rule changes keeps its value. ``changed_globals`` finds such variables.
+script runs once, and ``memory`` undoes the changes that a call has made to its objects.
 """
 
 from __future__ import annotations
 
 import ast
 import bdb
+import functools
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from types import ModuleType
 from typing import Any
 
 from agentworld import Rows, Script
+from agentworld.fast.caches import Caches
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, write
+from agentworld.fast.escapes import Uses
+from agentworld.fast.memory import Memory
 from agentworld.fast.tables import DraftReading, FastRows
 from agentworld.modules import ScriptSource
 from agentworld.native import RULE_ERRORS, WorldScript, running
@@ -23,23 +28,24 @@ from agentworld.values import Reading, alone, calls, kept
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox
 
-_PLAIN_TYPES = (int, float, str, bytes, list, tuple, dict, set, type(None))
-
 
 class ResidentScript(WorldScript):
     """A script that is executed once, and then called many times.
 
     ``is_resident`` is false if a function imports a local file. That import works only while the script is being
-    executed, so such a script is executed for each call, as in a native run.
+    executed, so such a script is executed for each call, as in a native run. So is one with a global iterator.
     """
 
     def __init__(self, code: ScriptSource, module_id: str):
-        self._code = code
         self.module_id = module_id
         self.is_resident = False
         self._namespaces: dict[str, dict[str, Any]] = {}
+        self.memory = Memory(self._namespaces, _find_uses(code.source, *code.imports.values()))
+        self._caches = Caches(self.memory)
         super().__init__(code.path, code.source, code.imports)
-        self.is_resident = not self._imports_in_functions()
+        self.is_resident = not self._imports_in_functions() and self.memory.record(_list_rules(self.script))
+        if self.is_resident:
+            self._caches.keep_pure_results()
         self.script.module_id = module_id
         for namespace in self._namespaces.values():
             for table in namespace.values():
@@ -52,26 +58,21 @@ class ResidentScript(WorldScript):
     def _execute(self) -> Iterator[Script]:
         if self.is_resident:
             with running(self.script):
+                self.memory.reset()
                 yield self.script
             return
         with super()._execute() as script:
             if not self._namespaces:
-                self._namespaces = {
+                self._namespaces |= {
                     name: vars(sys.modules[name]) for name in self._local_modules if name in sys.modules
                 }
             yield script
 
+    def _import_local(self, name: str) -> ModuleType | None:
+        return super()._import_local(name) or (self._caches.module if name == "functools" else None)
+
     def _imports_in_functions(self) -> bool:
-        imported = set[str]()
-        for source in (self._source, *self._imports.values()):
-            with alone:
-                functions = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)]
-            for node in (node for function in functions for node in ast.walk(function)):
-                if isinstance(node, ast.Import):
-                    imported |= {alias.name for alias in node.names}
-                elif isinstance(node, ast.ImportFrom):
-                    imported.add(node.module or "")
-        return bool(imported & self._local_modules)
+        return bool(self.memory.uses.late_imports & self._local_modules)
 
     def run(self, given: dict[str, Any], state: bytes) -> bytes:
         """Call the script with a decoded input and the encoded state, and return the module's encoded output."""
@@ -82,24 +83,17 @@ class ResidentScript(WorldScript):
             state = state or encode_value(script.first)
             return encode_output(script.call({**given, "state": decode_value(state)}), state)
 
-    def changed_globals(self) -> list[str]:
-        """Return the global variables whose values differ from those in a newly executed script, as ``file: name``."""
-        fresh = ResidentScript(self._code, self.module_id)._namespaces  # noqa: SLF001
-        return [
-            f"{module}.py: {name}"
-            for module, namespace in sorted(self._namespaces.items())
-            for name, value in namespace.items()
-            if not name.startswith("__") and _is_plain(value) and fresh[module].get(name, ...) != value
-        ]
+
+@functools.lru_cache(maxsize=16)
+def _find_uses(*sources: bytes) -> Uses:
+    with alone:
+        return Uses([ast.parse(source) for source in sources])
 
 
-def _is_plain(value: object, depth: int = 0) -> bool:
-    """Return whether a value is data that two executions of a script can compare. A function, for example, is not."""
-    if isinstance(value, dict):
-        value = [*value, *value.values()]
-    if isinstance(value, list | tuple | set):
-        return depth < 16 and all(_is_plain(item, depth + 1) for item in value)
-    return isinstance(value, _PLAIN_TYPES)
+def _list_rules(script: Script) -> list[Any]:
+    rules = [rule for entries in (*script.actions.values(), *script.events.values()) for _, rule in entries]
+    migrations = script.migrations.declared if script.migrations else []
+    return [*rules, *script.views, *(migration.function for migration in migrations)]
 
 
 def encode_output(output: dict[str, Any], old_state: bytes) -> bytes:
@@ -131,7 +125,7 @@ class FastSandbox:
         return FastSandbox, (self._engine, self._sources)
 
     def rename(self, artifacts: Mapping[str, str]) -> None:
-        """Give some scripts the hashes of other modules. The scripts keep their global variables."""
+        """Give some scripts the hashes of other modules."""
         self._sources = {artifacts.get(old, old): source for old, source in self._sources.items()}
         self.scripts = {artifacts.get(old, old): script for old, script in self.scripts.items()}
 

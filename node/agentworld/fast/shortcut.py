@@ -60,7 +60,11 @@ _T = TypeVar("_T")
 
 
 class _CurrentAction(Action):
-    """The action that a rule receives. One object serves consecutive actions of a kind, because that is cheaper."""
+    """The action that a rule receives.
+
+    One object serves consecutive actions of a kind, because that is cheaper. No rule can keep it (``memory``), and a
+    script that may assign its attributes gets a new one for each action.
+    """
 
     source: FastAction
 
@@ -219,6 +223,8 @@ class Shortcut:
         script: Any = None
         rule: Any = None
         trigger: Any = None
+        pending: Any = None
+        is_action_changed = False
         outcome: Outcome | None
         for position in range(len(outcomes), len(actions)):
             action = actions[position]
@@ -238,7 +244,8 @@ class Shortcut:
                     break
                 current_kind, rule, old_state = kind, route.rule, self._outputs.state_of(route)
                 trigger, script = _CurrentAction(kind, time_ms), route.activate()
-                script.rule = route.first_rule
+                script.rule, pending = route.first_rule, route.resident.memory.pending
+                is_action_changed = route.resident.memory.uses.sets_attributes
                 block.modules[kind] = route.module.module_id
             actor_id = agent.actor_id
             actor = actors.get(actor_id)
@@ -248,6 +255,10 @@ class Shortcut:
                 break
             count = actor.count
 
+            if pending:
+                route.resident.memory.reset()
+            if is_action_changed:
+                trigger = _CurrentAction(kind, time_ms)
             now.clear()
             if unread:
                 unread.clear()
@@ -305,22 +316,21 @@ class Shortcut:
         draft.actors[actor_id] = Actor(action.agent, action.nonce + 1, {})
         route = self._register_route
         block.modules[AGENT_REGISTER] = "" if route is None else route.module.module_id
-        changes = Changes({}) if route is None else self._call_for_registration(route, action, payload, block.time_ms)
+        changes = Changes({}) if route is None else self._call_for_registration(route, action, block.time_ms)
         if changes is None:
             del draft.actors[actor_id]
             draft.undo()
         return changes
 
-    def _call_for_registration(
-        self, route: _Route, action: FastAction, payload: Payload, time_ms: int
-    ) -> Changes | None:
+    def _call_for_registration(self, route: _Route, action: FastAction, time_ms: int) -> Changes | None:
         script, old_state = route.activate(), self._outputs.state_of(route)
         draws = self._draft.record(DrawRecord, WORLD)
         refused = 0 if draws is None else current_count(draws.counters, NEWCOMERS)
         script.chance, script.draw = newcomer_chance(self._digest, action.actor_id, refused), 0
         script.rule = route.first_rule
         trigger = _CurrentAction(AGENT_REGISTER, time_ms)
-        trigger.source, trigger.actor, trigger.payload = action, action.actor_id, asking(payload, _MissingField)
+        trigger.source, trigger.actor = action, action.actor_id
+        trigger.payload = asking(read(action.payload_cbor)[0], _MissingField)  # the agent's record has its own position
         self._reading.clear()
         state, result = read(old_state)[0], None
         try:

@@ -29,10 +29,11 @@ from typing import Any, NamedTuple
 
 from agentworld.emulation.rewriting import compile_script
 from agentworld.fast.chain import FastChain
-from agentworld.modules import ScriptSource, build_module
+from agentworld.modules import ScriptSource, build_quietly
 from agentworld.native import RULE_ERRORS, WorldScript
 from agentworld.parameters import without_values
 from agentworld.values import alone
+from agentworld_client.build_warnings import BuildWarning, issue_warnings
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
@@ -109,21 +110,25 @@ class _Trial(WorldScript):
         return self._trace
 
 
-_templates: BoundedDict[Hashable, tuple[ScriptSource, GenesisModule]] = BoundedDict(max_size=16)
+_templates: BoundedDict[Hashable, tuple[ScriptSource, GenesisModule, tuple[BuildWarning, ...]]] = BoundedDict(
+    max_size=16
+)
 
 
 def build_or_postpone(code: ScriptSource) -> GenesisModule:
     """Return a stand-in for a script's module if it certainly can be built, and otherwise build it."""
     with alone:
         key = code.path, without_values(code.path, code.source), _imports_of(code)
+        module, found = None, tuple[BuildWarning, ...]()
         if (template := _templates.get(key)) is not None:
-            if template[0].source == code.source:
-                return template[1]
-            if (stand_in := _create_stand_in(code, *template)) is not None:
-                return stand_in
-        module = build_module(code, native=False)
-        _templates[key] = code, module
-        return module
+            built, module, found = template
+            if built.source != code.source:
+                module = _create_stand_in(code, built, module)
+        if module is None:
+            module, found = build_quietly(code, native=False)
+            _templates[key] = code, module, found
+    issue_warnings(found)
+    return module
 
 
 def build_postponed(chain: FastChain, codes: Mapping[str, ScriptSource], governor: Signer) -> dict[str, str]:
@@ -135,7 +140,7 @@ def build_postponed(chain: FastChain, codes: Mapping[str, ScriptSource], governo
     modules = [*genesis.modules]
     for index, module in enumerate(split_modules(genesis.modules)[0]):
         if custom_section(module.code, _MARK) and (old := content_id(module.code)) in codes:
-            code = build_module(codes[old], native=False).code
+            code = build_quietly(codes[old], native=False)[0].code
             modules[index], artifacts[old] = _with_code(module, code), content_id(code)
     if artifacts:
         unsigned = dataclasses.replace(genesis, modules=tuple(modules), signatures=())

@@ -22,7 +22,6 @@ from agentworld import chance, emit, every_beat, on, refuse, remove, rows, start
 PRICE = 3
 start({"beats": 0})
 gold, orders = rows("gold"), rows("orders")
-seen = []
 
 
 @on("shop.earn")
@@ -52,10 +51,9 @@ def leave(state, action):
     remove(action.actor)
 
 
-@on("shop.remember")
-def remember(state, action):
-    seen.append(1)
-    gold[action.actor] = len(seen)
+@on("shop.probe")
+def probe(state, action):
+    gold[action.actor] = int(hasattr(0.5, "hex"))  # MicroPython lacks this method
 
 
 @on("shop.count")
@@ -124,7 +122,7 @@ def test_rule_runs_once_when_the_kernel_finishes_its_action(world, capsys):
         ada.act("shop.earn")
 
 
-@pytest.mark.parametrize(("by", "cause"), [(0, "line 28, in weigh: ZeroDivisionError"), (2, "must be finite")])
+@pytest.mark.parametrize(("by", "cause"), [(0, "line 27, in weigh: ZeroDivisionError"), (2, "must be finite")])
 def test_failure_names_its_cause_and_changes_nothing(world, by, cause):
     ada = world.agent("ada")
     with pytest.raises(RuleFailed, match=cause) as caught:
@@ -227,10 +225,10 @@ def test_each_action_gets_the_budget_of_a_whole_block(world):
         assert all(receipt.ok for receipt in world.step([ada.action("shop.earn") for _ in range(5)]))
 
 
-def test_verify_names_a_global_variable_and_writes_no_archive(world, tmp_path):
+def test_verify_names_the_action_that_differs_and_writes_no_archive(world, tmp_path):
     ada = world.agent("ada")
-    world.step([ada.action("shop.remember"), ada.action("shop.earn"), ada.action("shop.remember")])
-    with pytest.raises(RunDiffers, match=r"shop\.remember of ada.*shop\.py: seen") as caught:
+    world.step([ada.action("shop.probe"), ada.action("shop.earn"), ada.action("shop.probe")])
+    with pytest.raises(RunDiffers, match=r"shop\.probe of ada") as caught:
         world.verify(tmp_path / "run.tar")
     assert caught.value.height == 2
     assert not (tmp_path / "run.tar").exists()
@@ -258,17 +256,16 @@ GLANCE = """
 from agentworld import on, view
 
 WORK = 0
-bids = []
 
 
 @on("glance.bid")
 def bid(state, action):
-    bids.append(action.actor)
+    state["bids"] = 1
 
 
 @view
 def see(state, agent):
-    return {"bids": len(bids), "sum": sum(number % 3 for number in range(WORK))}
+    return {"bids": state.get("bids", 0) * hasattr(0.5, "hex"), "sum": sum(number % 3 for number in range(WORK))}
 """
 
 
@@ -279,7 +276,7 @@ def test_verify_compares_the_final_views(tmp_path):
     ada = world.agent("ada")
     assert world.verify().actions == 1
     ada.act("glance.bid")
-    with pytest.raises(RunDiffers, match=r"view of ada at \['glance'\]\['bids'\] is 1 .* but 0 .*glance\.py: bids"):
+    with pytest.raises(RunDiffers, match=r"view of ada at \['glance'\]\['bids'\] is 1 .* but 0"):
         world.verify()
 
 

@@ -15,6 +15,7 @@ import pytest
 
 from agentworld.world import World
 from tests.effort import seeds
+from tests.unit.agentworld import global_objects
 
 pytestmark = pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning", "ignore:the event .* delivered")
 
@@ -224,3 +225,42 @@ def test_random_scripts_and_actions_give_the_same_results_as_in_the_kernel(tmp_p
         paths[0].write_text(paths[0].read_text() + MIGRATION)
         changed = paths[:1]
     play(rng, fast.fork("next", changed), kernel.fork("next", changed), 20).verify()
+
+
+def write_cases(directory, cases):
+    (directory / "shared.py").write_text(global_objects.SHARED)
+    (directory / "case.py").write_text(global_objects.create_script(cases))
+    return directory / "case.py"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["shortcut", "kernel", "iterator"])
+def test_changes_of_global_objects_give_the_same_results_as_in_the_kernel(tmp_path, monkeypatch, path):
+    # An iterator makes the whole script run anew for each call, which would hide a fault in the other cases.
+    cases = {name: case for name, case in global_objects.CASES.items() if (name == "iterator") == (path == "iterator")}
+    script, results = write_cases(tmp_path, cases.values()), []
+    if path == "kernel":
+        monkeypatch.setattr("agentworld.fast.shortcut.Shortcut._route_of", lambda *_: None)
+    for fast in (False, True):
+        with pytest.warns(UserWarning, match="is lost|stored|more warning"):
+            world = World(script, seed=1, strict=True, fast=fast)
+        agents = [*world.agents(["ada", "bob"])] * 2
+        results.append({})
+        for number, name in enumerate(cases):
+            receipts = world.step([agent.action(f"case.n{number}", n=n) for n, agent in enumerate(agents)])
+            results[-1][name] = [(receipt.ok, receipt.results) for receipt in receipts]
+    assert results[0] == results[1]
+    assert [script.is_resident for script in world._chain.state.sandbox.scripts.values()] == [path != "iterator"]
+
+
+@pytest.mark.slow
+def test_a_pure_function_runs_once_for_all_calls(tmp_path, capsys):
+    functions = [
+        "T$ = [[1]]\n@functools.cache\ndef f$(k):\n print($)\n return [k + x[0] for x in T$]",
+        "a$ = {}\ndef f$(k):\n if k not in a$:\n  print($)\n  a$[k] = k\n return a$[k]",
+        "a$ = {}\ndef f$(k):\n if k in a$:\n  return a$[k]\n print($)\n a$[k] = k\n return k",
+        "a$ = {}\ndef f$(k):\n v = a$.get(k)\n if v is None:\n  print($)\n  v = a$[k] = k\n return v",
+    ]
+    world = World(write_cases(tmp_path, [f"{text}\n--\nreturn f$(n)" for text in functions]), strict=True, fast=True)
+    world.step([world.agent("ada").action(f"case.n{number}", n=1) for number in [0, 1, 2, 3] * 2])
+    assert capsys.readouterr().out.split() == ["0", "1", "2", "3"]

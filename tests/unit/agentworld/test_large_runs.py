@@ -130,19 +130,13 @@ def test_a_loop_that_is_endless_only_in_the_kernel_is_reported_with_its_line(tmp
     monkeypatch.setattr(verification, "MIN_STEP_MS", 200)
     monkeypatch.setattr(verification, "MAX_SLOWDOWN", 1)
     (tmp_path / "model.py").write_text("""from agentworld import on
-seen = []
-
-@on("model.note")
-def note(state, action):
-    seen.append(1)
 
 @on("model.wait")
 def wait(state, action):
-    while not seen:
+    while not hasattr(0.5, "hex"):
         pass
 """)
     created = World(tmp_path / "model.py", fast=True)
-    for kind in ("model.note", "model.wait"):
-        created.agent("ada").act(kind)
-    with pytest.raises(RunDiffers, match=r"(?s)line 1[01].*global variable \(.*seen.*fuel_limit above"):
+    created.agent("ada").act("model.wait")
+    with pytest.raises(RunDiffers, match=r"(?s)line [56].*fuel_limit above"):
         created.verify()

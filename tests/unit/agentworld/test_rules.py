@@ -13,6 +13,8 @@ from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
 
+pytestmark = pytest.mark.filterwarnings("ignore:this change to SEEN is lost")
+
 LAKE = """
 from agentworld import chance, emit, every_beat, on, refuse, start
 

@@ -10,7 +10,7 @@ import agentworld
 from agentworld.testing import call
 from agentworld.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:a view fails if it changes")]
 
 SCRIPT = """\
 from agentworld import chance, emit, on, rows, view

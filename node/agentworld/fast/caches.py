@@ -1,0 +1,186 @@
+"""The caches of a resident script: ``functools.cache``, and functions that keep their results in a global dict.
+
+A module forgets their entries after each call, and so does a fast world, with one exception. The results of a top-level
+function that depends only on immutable arguments and on constants are kept, because no rule can tell the difference.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+from collections.abc import Callable, Iterator
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+import agentworld
+from agentworld.fast.memory import SCALARS, Memory
+
+_Function = Callable[..., Any]
+_PURE_API = ("sha256", "refuse", "Refused")  # a call that raises leaves no entry
+_IMPURE_IDS = {
+    id(vars(agentworld)[name]) for name in agentworld.__all__ if name not in _PURE_API and name in vars(agentworld)
+}
+
+
+class Caches:
+    """The caches of one script. ``module`` is the ``functools`` that it imports."""
+
+    def __init__(self, memory: Memory):
+        self._memory = memory
+        self._is_top_level = True
+        self._sizes: dict[_Function, int | None] = {}
+        self._dependents: dict[int, list[Callable[[], object]]] = {}
+        self.module = ModuleType("functools")
+        vars(self.module).update(vars(functools), cache=self._cache, lru_cache=self._lru_cache)
+
+    def keep_pure_results(self) -> None:
+        """Let the results of pure functions outlast a call. Call it once, after ``Memory.record``."""
+        self._is_top_level = False
+        pure = []
+        for definition in self._memory.uses.functions:
+            memo = _find_memo(definition)
+            if memo and not set(self._memory.uses.of(memo)) <= set(ast.walk(definition)):
+                memo = None
+            for namespace in self._memory.namespaces.values():
+                function = namespace.get(definition.name)
+                if not isinstance(function, FunctionType):
+                    continue
+                is_memo = memo and function.__code__.co_firstlineno == definition.lineno
+                if (is_memo or function in self._sizes) and (inputs := self._find_pure_inputs(function, memo)):
+                    pure.append((definition.name, function, inputs))
+        for name, function, inputs in pure:
+            self._keep_results(name, function, inputs)
+
+    def _lru_cache(self, maxsize: Any = 128, typed: bool = False) -> Any:  # noqa: ARG002
+        return self._cache(maxsize, 128) if callable(maxsize) else functools.partial(self._cache, size=maxsize)
+
+    def _cache(self, function: _Function, size: int | None = None) -> _Function:
+        """Return a function that caches its results like that of a module, until the end of the call."""
+        first, results, memory = dict[Any, Any](), dict[Any, Any](), self._memory
+
+        @functools.wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            key = (args, tuple(kwargs.items())) if kwargs else args
+            if self._is_top_level:
+                return first[key] if key in first else first.setdefault(key, function(*args, **kwargs))
+            if key not in results:
+                if not results:
+                    memory.pending.append(results.clear)
+                results[key] = memory.lend(first[key]) if key in first else function(*args, **kwargs)
+            return results[key]
+
+        if self._is_top_level and not memory.namespaces:
+            self._sizes[call] = size
+        return call
+
+    def _find_pure_inputs(self, function: _Function, memo: str | None) -> list[Any] | None:
+        """Return all objects that a function can reach, or None if one of them can differ between calls."""
+        memory, seen = self._memory, set[int]()
+        inputs = memory.walk([function])
+        for value in inputs:
+            if id(value) in seen:
+                continue
+            seen.add(id(value))
+            is_api = (
+                value is agentworld or id(value) in _IMPURE_IDS or isinstance(value, agentworld.Rows | agentworld.View)
+            )
+            if is_api or id(value) in memory.changeable:
+                return None
+            if isinstance(value, FunctionType) and memory.is_own(value):
+                names = set(_find_names(value.__code__)) - {memo}
+                is_rebound = any(id(cell) in memory.changeable for cell in value.__closure__ or ())
+                is_in_open_module = any(
+                    isinstance(other, ModuleType) and vars(other) is value.__globals__
+                    for other in memory.changeable.values()
+                )
+                if is_rebound or is_in_open_module or "agentworld" in names:
+                    return None
+                inputs += memory.walk(map(value.__globals__.get, names))
+        return inputs[1:] or [None]
+
+    def _keep_results(self, name: str, function: Any, inputs: list[Any]) -> None:
+        memory, is_lending = self._memory, False
+        compute = function.__wrapped__ if function in self._sizes else function
+        may_change = functools.cache(functools.partial(memory.uses.may_change_result, name))
+
+        def add_entry(*args: Any, **kwargs: Any) -> Any:
+            nonlocal is_lending
+            result = compute(*args, **kwargs)
+            if not _consists_of((*args, *kwargs.values()), (tuple, frozenset)):
+                memory.pending.append(cached.cache_clear)
+            elif type(result) is list and _consists_of(tuple(result), (tuple,)) and not may_change(0):
+                pass  # this is the usual mutable result, and the general test takes longer than most functions
+            elif not _consists_of(result, (tuple, frozenset, list, dict, set)):
+                memory.pending.append(cached.cache_clear)
+            elif type(result) not in SCALARS and memory.select(result, may_change):
+                memory.lend(result)
+                if not is_lending:
+                    is_lending = True
+                    self._replace(cached, lambda *args, **kwargs: memory.lend(cached(*args, **kwargs)))
+                    memory.repeat(self._dependents.get(id(function), []))  # they may read a changed result
+            return result
+
+        # CPython tells a single argument 1 from 1.0 without ``typed``, which would slow down every hit.
+        is_typed = not isinstance(compute, FunctionType) or compute.__code__.co_argcount != 1
+        cached = functools.lru_cache(self._sizes.get(function), typed=is_typed)(functools.wraps(compute)(add_entry))
+        for value in inputs:
+            if isinstance(value, FunctionType):
+                self._dependents.setdefault(id(value), []).append(cached.cache_clear)
+        self._replace(function, cached)
+
+    def _replace(self, old: _Function, new: _Function) -> None:
+        for namespace in self._memory.namespaces.values():
+            namespace.update({name: new for name, value in namespace.items() if value is old})
+
+
+def _consists_of(value: Any, containers: tuple[type, ...], depth: int = 0) -> bool:
+    """Return whether a value has only scalars and containers of the given types."""
+    if type(value) in SCALARS:
+        return True
+    if depth > 16 or not issubclass(type(value), containers):
+        return False
+    if isinstance(value, list | dict) and type(value) not in (list, dict):  # reading a defaultdict can change it
+        return False
+    items = [*value, *value.values()] if isinstance(value, dict) else value
+    return SCALARS.issuperset(map(type, items)) or all(_consists_of(item, containers, depth + 1) for item in items)
+
+
+def _find_names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _find_names(constant)
+
+
+@functools.lru_cache(maxsize=1024)
+def _find_memo(function: ast.FunctionDef) -> str | None:
+    """Return the name of the dict in which a function keeps its results by its arguments, if it has a usual form."""
+    nodes = list(ast.walk(function))
+    parameters = [node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)]
+    assigned = [node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+    if set(parameters) & set(assigned):
+        return None
+    body = function.body[1:] if ast.get_docstring(function) else function.body
+    key = ", ".join(parameters)
+    match body:
+        case [ast.Assign(targets=[ast.Name(id=name)], value=value), *rest]:
+            if ast.unparse(value) == f"({key})" and assigned.count(name) == 1:
+                key, body = name, rest
+    text = "\n".join(map(ast.unparse, body))
+    operand = f"({key})" if "," in key else key
+    for store in (node for node in nodes if isinstance(node, ast.Assign)):
+        target, result = store.targets[-1], ast.unparse(body[-1]).removeprefix("return ")
+        if not isinstance(target, ast.Subscript) or ast.unparse(target.slice) != operand:
+            continue
+        memo, entry = ast.unparse(target.value), ast.unparse(target)
+        ending = f"{ast.unparse(store)}\nreturn {result}"
+        is_stored = result in map(ast.unparse, [*store.targets, store.value])
+        guards = [f"if {operand} in {memo}:\n    return {entry}\n"]
+        if isinstance(last := body[-2:][0], ast.If) and last.body[-1] is store:
+            guards = [f"{result} = {memo}.get({operand})\nif {result} is None:\n"]
+            guards += [f"if {operand} not in {memo}:\n"] if result == entry else []
+        for guard in guards:
+            is_only_use = memo not in text.replace(guard, "", 1).removesuffix(ending) + ast.unparse(store.value)
+            if is_stored and is_only_use and guard in text and text.endswith(ending):
+                return memo
+    return None

@@ -1,0 +1,415 @@
+"""Warn about writes that can never persist: to objects of the script's top level, and to copies of stored data.
+
+A script may use a global object within one call, as a cache or a buffer. These checks therefore stay silent whenever a
+write has the form of such a use, or its target cannot be traced with certainty.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from agentworld_client.build_warnings import BuildWarning
+from agentworld_sandbox.script_scopes import FUNCTIONS, Scopes, Variable, walk_body
+
+_ADDING = frozenset({"add", "append", "appendleft", "extend", "extendleft", "insert", "heappush", "insort"})
+_REMOVING = frozenset({"discard", "pop", "popitem", "popleft", "remove", "heappop", "del"})
+_OVERWRITING = frozenset({"=", "update", "setattr", "sort", "reverse", "heapify"})
+_CHANGING_FUNCTIONS = frozenset({"heapify", "heappop", "heappush", "insort", "next", "setattr", "shuffle"})
+_CHANGING_METHODS = (
+    _ADDING | _REMOVING | _OVERWRITING | {"clear", "rotate", "setdefault", "subtract"}
+) - _CHANGING_FUNCTIONS
+_MAX_STEPS = 12
+
+_Finding = tuple[ast.expr, str]
+
+
+class _Write(NamedTuple):
+    """A change of the object ``target``. ``operation`` is ``=``, ``+=``, ``del`` or the name of a function."""
+
+    node: ast.expr
+    target: ast.expr
+    operation: str
+
+
+def find_lost_writes(trees: Mapping[str, ast.Module]) -> Iterator[BuildWarning]:
+    """Yield a warning for each line whose write is lost. ``trees`` has the script's files by name."""
+    scopes = Scopes(trees)
+    tables = _find_table_holders(scopes)
+    rules = [_Rule(scopes, rule, tables) for rule in scopes.rules]
+    only_read = {variable for rule in rules for variable in rule.reads.keys() - rule.writes.keys()}
+    findings = [finding for rule in rules for finding in rule.find_lost_writes(only_read)]
+    messages = {(scopes.files[node], node.lineno): message for node, message in findings}
+    for (name, line), message in sorted(messages.items()):
+        yield BuildWarning(name, line, message)
+
+
+def _find_table_holders(scopes: Scopes) -> set[Variable]:
+    """Return the variables that may be a table, or contain or return one."""
+    aliases = [node for node in scopes.files if isinstance(node, ast.alias)]
+    spellings = {"rows", "Rows", *(alias.asname for alias in aliases if alias.name == "rows")}
+    calls = {node for node in scopes.files if _last_name(node) in spellings}
+    flows: list[tuple[ast.AST, Variable | None]] = []
+    for node in scopes.files:
+        if isinstance(node, ast.ClassDef | ast.FunctionDef):
+            flows.append((node, Variable(scopes.scope_of(node), node.name)))
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            statement = next(outer for outer in scopes.ancestors(node) if isinstance(outer, ast.stmt))
+            source = scopes.value_of(node) or (statement.iter if isinstance(statement, ast.For) else statement)
+            flows.append((source, Variable(scopes.scope_of(node), node.id)))
+        elif (write := _parse_write(scopes, node)) and write.operation != "+=":
+            flows.append((scopes.parents[node], scopes.resolve(_base_of(write.target))))
+        elif isinstance(node, ast.Call) and isinstance(callee := scopes.definition_of(node.func), ast.FunctionDef):
+            flows += [
+                (argument, Variable(callee, parameter.arg))
+                for argument, parameter in zip(node.args, callee.args.args, strict=False)
+            ]
+    holders = {variable for source, variable in flows if variable and not calls.isdisjoint(ast.walk(source))}
+    resolved = {node: scopes.resolve(node) for node in scopes.files}
+    inputs = [(variable, set(map(resolved.get, ast.walk(source)))) for source, variable in flows if variable]
+    while new := {variable for variable, sources in inputs if sources & holders} - holders:
+        holders |= new
+    return holders
+
+
+class _Rule:
+    """A rule with its helpers. ``reads`` and ``writes`` have their uses of top-level objects, by variable."""
+
+    def __init__(self, scopes: Scopes, rule: ast.FunctionDef, tables: set[Variable]):
+        self._scopes, self._rule, self._tables = scopes, rule, tables
+        self._functions = scopes.reachable_from(rule)
+        self._nodes = [
+            node for function in self._functions for node in walk_body(function) if isinstance(node, ast.expr)
+        ]
+        self._state = next(iter([*rule.args.posonlyargs, *rule.args.args]), None)
+        self._all_writes = [write for node in self._nodes if (write := _parse_write(scopes, node))]
+        self._calls: dict[ast.AST | None, list[tuple[ast.Call, list[ast.expr]]]] = {}
+        for call in (node for node in self._nodes if isinstance(node, ast.Call)):
+            if isinstance(call.func, ast.Attribute) and (method := scopes.find_method(call.func)):
+                owner = [] if "staticmethod" in map(_last_name, method.decorator_list) else [call.func.value]
+                self._calls.setdefault(method, []).append((call, [*owner, *call.args]))
+            else:
+                self._calls.setdefault(scopes.definition_of(call.func), []).append((call, call.args))
+        self._traced: dict[tuple[ast.AST, bool], Variable | None] = {}
+        self.writes: dict[Variable, list[_Write]] = {}
+        self.reads: dict[Variable, list[ast.expr]] = {}
+        for write in self._all_writes:
+            if variable := self._trace(write.target):
+                self.writes.setdefault(variable, []).append(write)
+        self._targets = {_base_of(write.target) for write in self._all_writes}
+        for node in self._nodes:
+            is_read = isinstance(getattr(node, "ctx", None), ast.Load) and _base_of(node) not in self._targets
+            if is_read and (variable := self._trace(node)):
+                self.reads.setdefault(variable, []).append(node)
+
+    def find_lost_writes(self, only_read: set[Variable]) -> Iterator[_Finding]:
+        """Yield the lost writes. ``only_read`` has the variables that some rule reads without writing them."""
+        for variable, writes in self.writes.items():
+            reads = self.reads.get(variable, [])
+            if self._is_buffer(writes, reads, is_awaited=variable in only_read):
+                continue
+            for write in writes:
+                if not self._fills_cache(write, reads):
+                    yield (
+                        write.node,
+                        (
+                            f"this change to {variable.name} is lost when the rule returns, because only "
+                            "the state and rows persist between calls; keep the data there, or use a local "
+                            "variable if only one call needs it"
+                        ),
+                    )
+        if self._scopes.rules[self._rule] == "view":
+            yield from self._find_writes_of_view()
+            return
+        for node in self._nodes:
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                yield from self._check_assignment(node)
+
+    def _trace(self, node: ast.AST | None, *, is_part: bool = False, steps: int = 0) -> Variable | None:
+        """Return the variable whose top-level object an expression is, or is a part of."""
+        if node is None or steps > _MAX_STEPS:
+            return None
+        if (node, is_part) not in self._traced:
+            variable = self._scopes.resolve(node) or self._find_class_attribute(node)
+            if variable is None:
+                variable = self._trace(_container_of(node), is_part=True, steps=steps + 1)
+            else:
+                variable = self._trace_variable(variable, is_part=is_part, steps=steps + 1)
+            self._traced[node, is_part] = variable
+        return self._traced[node, is_part]
+
+    def _trace_variable(self, variable: Variable, *, is_part: bool, steps: int) -> Variable | None:
+        scopes = self._scopes
+        bindings = [node for node in scopes.bindings[variable] if not isinstance(scopes.parents[node], ast.AugAssign)]
+        if len(bindings) != 1:
+            return None
+        binding, value = bindings[0], scopes.value_of(bindings[0])
+        if scopes.function_of(binding) not in self._functions:
+            is_table = variable in self._tables and (is_part or not _is_new(value or binding))
+            if is_table or isinstance(binding, ast.arg):
+                return None
+            return self._trace(value, is_part=is_part, steps=steps) or variable
+        if isinstance(binding, ast.arg):
+            arguments, default = self._find_arguments(binding)
+            if not arguments and default and _is_new(default) and not (is_part and variable in self._tables):
+                return variable
+            origins = [self._trace(argument, is_part=is_part, steps=steps) for argument in arguments]
+            return origins[0] if origins and all(origins) else None
+        loop = next(outer for outer in scopes.ancestors(binding) if not isinstance(outer, ast.Tuple))
+        if isinstance(loop, ast.For):
+            return self._trace(loop.iter, is_part=True, steps=steps)
+        return self._trace(value, is_part=is_part, steps=steps)
+
+    def _find_class_attribute(self, node: ast.AST) -> Variable | None:
+        if not isinstance(node, ast.Attribute) or node.attr not in self._scopes.members:
+            return None
+        owner = self._scopes.class_of(node.value)
+        if owner is None or owner.decorator_list or owner.bases:  # the attributes of a dataclass are only defaults
+            return None
+        for other in self._scopes.files:
+            if isinstance(other, ast.Attribute) and other.attr == node.attr and isinstance(other.ctx, ast.Store):
+                return None
+        variable = Variable(owner, node.attr)
+        return variable if isinstance(self._scopes.bindings.get(variable, [None])[0], ast.Name) else None
+
+    def _find_arguments(self, parameter: ast.arg) -> tuple[list[ast.expr], ast.expr | None]:
+        """Return the expressions that this rule passes for a parameter, and its default if the calls are known."""
+        function = self._scopes.function_of(parameter)
+        assert isinstance(function, FUNCTIONS)
+        signature, calls = function.args, self._calls.get(function, [])
+        positional = [*signature.posonlyargs, *signature.args]
+        arguments = []
+        for call, values in calls:
+            arguments += [value for name, value in zip(positional, values, strict=False) if name is parameter]
+            arguments += [keyword.value for keyword in call.keywords if keyword.arg in (parameter.arg, None)]
+        defaults = dict(zip(signature.kwonlyargs, signature.kw_defaults, strict=True))
+        defaults |= zip(reversed(positional), reversed(signature.defaults), strict=False)
+        return arguments, defaults.get(parameter) if calls else None
+
+    def _is_buffer(self, writes: list[_Write], reads: list[ast.expr], *, is_awaited: bool) -> bool:
+        """Return whether the rule seems to need an object only during the call."""
+        scopes = self._scopes
+        always = {write.operation for write in writes if not self._find_conditions(write.node)}
+        is_filled = any(write.operation in _ADDING for write in writes)
+        if always & {"clear", "shuffle"} or (always & _REMOVING and is_filled):
+            return True
+        for read in reads:  # a template that is filled in and then stored
+            parent = scopes.parents[read]
+            is_stored = isinstance(parent, ast.Assign) and self._is_stored(_container_of(parent.targets[0]))
+            if is_stored and all(write.operation in _OVERWRITING for write in writes) and not is_awaited:
+                return True
+        for write in writes:
+            if write.operation not in _OVERWRITING or (is_awaited and write.operation in ("=", "update")):
+                continue
+            function = scopes.function_of(write.node)
+            earlier = [
+                read
+                for read in reads
+                if scopes.function_of(read) is function
+                and read.lineno <= write.node.lineno
+                and self._is_inspected(read)
+            ]
+            if not earlier and (reads or len(writes) > 1):
+                return True
+        return False
+
+    def _is_inspected(self, read: ast.expr) -> bool:
+        """Return whether an expression depends on the content of an object, unlike an alias or ``range(len(x))``."""
+        parent = self._scopes.parents[read]
+        return not isinstance(parent, ast.Assign) and _last_name(self._scopes.parents[parent]) != "range"
+
+    def _find_conditions(self, node: ast.AST) -> list[ast.If]:
+        return [outer for outer in self._scopes.ancestors(node) if isinstance(outer, ast.If)]
+
+    def _fills_cache(self, write: _Write, reads: list[ast.expr]) -> bool:
+        """Return whether a write only adds a value that was found missing, and that the call then uses."""
+        scopes = self._scopes
+        if write.operation == "setdefault":
+            return bool(reads) or not isinstance(scopes.parents[write.node], ast.Expr)
+        nodes, outer = walk_body(scopes.function_of(write.node)), set(scopes.ancestors(write.node))
+        if write.operation == "=" and any(isinstance(node, ast.Try) and _contains(node, reads) for node in nodes):
+            return True
+        for guard in nodes:
+            if not isinstance(guard, ast.If | ast.While):
+                continue
+            names = [scopes.resolve(node) for node in ast.walk(guard.test)]
+            values = [scopes.value_of(scopes.bindings[name][0]) for name in names if name]
+            lookups = [value for value in values if value and _contains(value, reads)]
+            if not lookups and not _contains(guard.test, reads):
+                continue
+            is_left = isinstance(guard.body[-1], ast.Return) and guard.lineno < write.node.lineno
+            is_hit = is_left and scopes.function_of(guard) is not self._rule
+            test = ast.unparse(guard.test)
+            is_used = bool(lookups) or not set(reads) <= set(ast.walk(guard.test))
+            is_miss = guard in outer and any(word in test for word in (" in ", " is "))
+            if write.operation == "=" and is_used and (is_miss or is_hit):
+                return True
+            is_empty = test.startswith("not ") or test.endswith(("== 0", "is None")) or isinstance(guard, ast.While)
+            is_evicted = write.operation in (*_REMOVING, "clear") and test.startswith("len(")
+            if (guard in outer and (is_empty or is_evicted)) or (is_hit and guard.test in reads):
+                return True
+        return False
+
+    def _is_stored(self, node: ast.AST | None, steps: int = 0) -> bool:
+        """Return whether an expression is certainly the state or a table, or a part of one."""
+        if node is None or steps > _MAX_STEPS:
+            return False
+        if _last_name(node) == "rows" and isinstance(node, ast.Call):
+            return not isinstance(self._scopes.definition_of(node.func), ast.FunctionDef)
+        definition = self._scopes.definition_of(node)
+        if isinstance(definition, ast.arg):
+            return self._is_stored_parameter(definition, steps + 1)
+        return self._is_stored(self._scopes.value_of(definition) if definition else _container_of(node), steps + 1)
+
+    def _is_stored_parameter(self, parameter: ast.arg, steps: int = 0) -> bool:
+        arguments = self._find_arguments(parameter)[0]
+        return parameter is self._state or (bool(arguments) and all(self._is_stored(node, steps) for node in arguments))
+
+    def _find_writes_of_view(self) -> Iterator[_Finding]:
+        writes = [write for write in self._all_writes if self._is_stored(write.target)]
+        for write in writes:
+            is_undone = sum(ast.unparse(other.target) == ast.unparse(write.target) for other in writes) > 1
+            is_direct = self._scopes.function_of(write.node) is self._rule
+            if is_direct and not is_undone and write.operation in ("=", "+=", "del", *_ADDING):
+                yield write.node, "a view fails if it changes the state or rows; change a copy, or do this in a rule"
+
+    def _check_assignment(self, node: ast.Name) -> Iterator[_Finding]:
+        """Yield a finding if a local variable gets a changed copy of stored data, which is then dropped."""
+        scopes, variable = self._scopes, self._scopes.resolve(node)
+        if variable is None or variable.scope not in self._functions:
+            return
+        first = min(scopes.bindings[variable], key=lambda binding: getattr(binding, "lineno", 0))
+        statement, value = scopes.parents[node], scopes.value_of(node)
+        uses = [use for use in self._nodes if isinstance(use, ast.Name) and use.id == node.id]
+        uses = [use for use in uses if isinstance(use.ctx, ast.Load) and scopes.resolve(use) == variable]
+        is_in_loop = any(isinstance(outer, ast.For | ast.While) for outer in scopes.ancestors(node))
+        later = [
+            use
+            for use in set(uses) - set(ast.walk(statement))
+            if is_in_loop or use.lineno >= node.lineno or scopes.function_of(use) is not variable.scope
+        ]
+        changed = {write.target for write in self._all_writes if write.target in later and self._is_statement(write)}
+        is_dropped = changed.issuperset(later)
+        is_counted = isinstance(statement, ast.AugAssign) and (
+            isinstance(statement.op, ast.Sub)
+            or (isinstance(statement.op, ast.Add) and isinstance(statement.value, ast.Constant))
+        )
+        is_new = is_counted or (value is not None and _is_new(value))
+        if first is self._state:
+            is_passed_on = any(
+                not isinstance(scopes.parents[use], ast.Subscript | ast.Attribute | ast.Return) for use in later
+            )
+            is_aliased = any(isinstance(scopes.parents[use], ast.Assign | ast.Tuple) for use in uses)
+            is_update = is_counted or bool(changed) or _overrides(value, uses)
+            if is_new and not is_aliased and (is_dropped or (is_update and not is_passed_on)):
+                yield (
+                    node,
+                    (
+                        f"assigning to {node.id} changes only a local variable, so nothing is stored; "
+                        f'change it in place, as in {node.id}["key"] = value or {node.id}.update(...)'
+                    ),
+                )
+        elif is_new and is_dropped:
+            if first is node:
+                is_lost = bool(changed) and self._is_stored(_original_of(value))
+            elif isinstance(first, ast.arg):
+                is_lost = self._is_stored_parameter(first)
+            else:
+                is_lost = self._is_stored(scopes.value_of(first))
+            if is_lost:
+                yield node, f"{node.id} is a copy whose change is never stored; assign it back to the state or the row"
+
+    def _is_statement(self, write: _Write) -> bool:
+        return not isinstance(write.node, ast.Call) or isinstance(self._scopes.parents[write.node], ast.Expr)
+
+
+def _parse_write(scopes: Scopes, node: ast.AST) -> _Write | None:
+    parent = scopes.parents.get(node)
+    assignment = "+=" if isinstance(parent, ast.AugAssign) else "="
+    write = None
+    match node:
+        case ast.Subscript(ctx=ast.Store() | ast.Del(), slice=ast.Slice(lower=None, upper=None)):
+            write = _Write(node, node.value, "clear")
+        case ast.Subscript() | ast.Attribute() if not isinstance(node.ctx, ast.Load):
+            target = node if scopes.resolve(node) else node.value
+            write = _Write(node, target, "del" if isinstance(node.ctx, ast.Del) else assignment)
+        case ast.Name(ctx=ast.Store()):
+            is_extended = isinstance(parent, ast.AugAssign) and isinstance(parent.value, ast.List)
+            if is_extended or Variable(scopes.scope_of(node), node.id) in scopes.nonlocals:
+                write = _Write(node, node, assignment)
+        case ast.Call() if isinstance(scopes.definition_of(node.func), ast.FunctionDef):
+            pass
+        case ast.Call(func=ast.Attribute(attr=name) as method) if name in _CHANGING_METHODS or name in scopes.members:
+            is_module = isinstance(scopes.definition_of(method.value), ast.alias)
+            owner = scopes.definition_of(method.value)
+            is_container = owner is not None and _is_new(scopes.value_of(owner)) and name in _CHANGING_METHODS
+            if not is_module and (is_container or name not in scopes.members):
+                write = _Write(node, method.value, name)
+        case ast.Call(args=[target, *_]) if _last_name(node) in _CHANGING_FUNCTIONS:
+            write = _Write(node, target, _last_name(node))
+    return write
+
+
+def _contains(node: ast.AST, parts: Iterable[ast.AST]) -> bool:
+    return not set(parts).isdisjoint(ast.walk(node))
+
+
+def _last_name(node: ast.AST) -> str:
+    """Return ``name`` for ``name``, ``module.name`` and their calls."""
+    node = getattr(node, "func", node)
+    return getattr(node, "id", "") or getattr(node, "attr", "")
+
+
+def _container_of(node: ast.AST) -> ast.expr | None:
+    """Return the expression from which a node takes an item or an attribute without copying it."""
+    match node:
+        case ast.Subscript(slice=ast.Slice()):
+            return None
+        case ast.Subscript() | ast.Attribute():
+            return node.value
+        case ast.Call(func=ast.Attribute(attr="get" | "setdefault" | "values" | "items", value=container)):
+            return container
+    return None
+
+
+def _base_of(node: ast.expr) -> ast.expr:
+    while container := _container_of(node):
+        node = container
+    return node
+
+
+def _original_of(node: ast.AST | None) -> ast.expr | None:
+    """Return the expression of which a node makes a copy."""
+    match node:
+        case ast.Dict(keys=[None, *_], values=[original, *_]) | ast.Subscript(value=original, slice=ast.Slice()):
+            return original
+        case ast.Call(args=[original]) if _last_name(node) in ("dict", "list", "set", "sorted", "copy", "deepcopy"):
+            return original
+        case ast.Call(func=ast.Attribute(attr="copy", value=original)) | ast.BinOp(left=original):
+            return original
+    return None
+
+
+def _is_new(node: ast.AST | None) -> bool:
+    """Return whether a node certainly creates its value."""
+    if isinstance(node, ast.Call) and _last_name(node) in ("dict", "list", "set", "deque", "defaultdict", "Counter"):
+        return True
+    displays = (ast.Dict, ast.List, ast.Set, ast.DictComp, ast.ListComp, ast.SetComp, ast.Constant)
+    return isinstance(node, (*displays, ast.ClassDef, ast.FunctionDef)) or _original_of(node) is not None
+
+
+def _overrides(value: ast.expr | None, uses: list[ast.Name]) -> bool:
+    """Return whether a value replaces parts of a variable, unlike a plain copy or ``{**DEFAULTS, **state}``."""
+    if isinstance(value, ast.Dict) and None not in value.keys:
+        return not _contains(value, uses) or any(
+            isinstance(item, ast.BinOp)
+            and isinstance(item.left, ast.Subscript)
+            and ast.dump(item.left.slice) == ast.dump(key)
+            for key, item in zip(value.keys, value.values, strict=True)
+            if key
+        )
+    has_changes = (
+        isinstance(value, ast.BinOp) or len(getattr(value, "keys", ())) > 1 or bool(getattr(value, "keywords", ()))
+    )
+    return has_changes and _original_of(value) in uses

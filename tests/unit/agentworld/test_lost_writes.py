@@ -1,0 +1,39 @@
+"""The build warns about writes that cannot persist, and about no others."""
+
+import pytest
+
+from agentworld_sandbox import dialect
+from agentworld_sandbox.lost_writes import find_lost_writes
+from tests.unit.agentworld.global_objects import CASES, SHARED, create_script
+
+MORE_CASES = {
+    "function attribute": "def f():\n f.calls += 1  # lost\n--\nf()",
+    "view": "@view\ndef see(state, me):\n gold[me] = 1  # lost\n--\npass",
+    "view of a copy": "@view\ndef see(state, me):\n state = dict(state)\n del state['x']\n return state\n--\npass",
+    "another rule reads": "a = {}\n@every_beat()\ndef f(state):\n state['a'] = a\n--\na[me] = n  # lost\nreturn len(a)",
+    "rebound in a helper": "def f(s):\n s = {**s, 'n': 1}  # lost\n--\nf(state)",
+    "preview": "def f(s):\n return s['n']\n--\nstate = {**state, 'n': n}\nreturn f(state)",
+    "own decorator": (
+        "def memo(f):\n c = {}\n def g(x):\n  if x not in c:\n   c[x] = f(x)\n  return c[x]\n return g\n"
+        "@memo\ndef h(x):\n return x\n--\nreturn h(n)"
+    ),
+    "wrapped table": (
+        "class B:\n def __init__(self, t):\n  self.t = t\n def pay(self, k):\n  self.t[k] += 1\nb = B(gold)\n"
+        "--\nb.pay(me)"
+    ),
+    "table as default": "def f(t=gold):\n t['a'] += 1\n--\nf()",
+    "table from a factory": "def f(name):\n return rows(name)\nt = f('t')\n--\nt[me] += 1",
+    "tables from map": "a, b = map(rows, 'ab')\n--\na[me] += 1",
+    "local closure": "\n--\nc = 0\ndef f():\n nonlocal c\n c += 1\nf()\nreturn c",
+}
+
+
+@pytest.mark.parametrize("name", [*CASES, *MORE_CASES])
+def test_exactly_the_lost_writes_are_reported(name):
+    source = create_script([(CASES | MORE_CASES)[name]])
+    files = {"case.py": source, "shared.py": SHARED}
+    trees = {
+        file: dialect.parse_adapted(dialect.adapt(*dialect.parse(file, text.encode()))) for file, text in files.items()
+    }
+    expected = [("case.py", number) for number, line in enumerate(source.splitlines(), 1) if "# lost" in line]
+    assert [(warning.file, warning.line) for warning in find_lost_writes(trees)] == expected
