@@ -127,7 +127,7 @@ def _parse_result(text: bytes) -> BuiltModule | BuildFailed:
     raise ValueError("it is neither a module nor an error")
 
 
-def _parse_warnings(value: Value) -> tuple[str, ...]:
+def _parse_warnings(value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
         raise ValueError("its warnings are not a list of strings")
     return tuple(str(item)[:MAX_WARNING_LENGTH] for item in value[:MAX_WARNINGS])

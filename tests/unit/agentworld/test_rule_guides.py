@@ -116,7 +116,7 @@ def test_migration_example_converts_the_state_and_rows(town):
     migrated = town.fork("migrated", save("town.py", example(DEPLOYING, "gold_to_coins")))
     migrated.step(ms=1000)
     assert migrated.rows("town", "players") == {"ada": {"coins": 0}, "bob": {"coins": 2000}}
-    assert migrated.module_state("town") == {"treasury": 0}
+    assert migrated.module_state("town") == {"fee": 200}
 
 
 def test_dict_is_moved_into_rows_in_batches():
