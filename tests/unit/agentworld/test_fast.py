@@ -285,7 +285,7 @@ def test_verify_explains_that_a_view_needs_too_much_fuel(tmp_path):
     (path := tmp_path / "glance.py").write_text(GLANCE)
     world = World(path, fast=True, fuel_limit=10**10, WORK=200_000)
     assert world.agent("ada").view()["failed_views"] == []
-    with pytest.raises(RunDiffers, match=r"(?s)view of ada.*out_of_fuel.*line 15.*fuel_limit above 10_000_000_000"):
+    with pytest.raises(RunDiffers, match=r"(?s)view of ada.*out_of_fuel.*line 14.*fuel_limit above 10_000_000_000"):
         world.verify()
     world.fork("large", fuel_limit=10**11).verify()
 
