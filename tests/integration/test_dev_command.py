@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 import segno
 
+from agentworld_node.cli.dev.target import dev_world_dir
+from agentworld_node.cli.local.supervision import clear_world
 from agentworld_node.supervisor.processes import start_time
 from tests.integration.worlds import CLI, run_cli
 from tests.waiting import until
@@ -284,6 +286,8 @@ async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path, mon
         assert dev.text().count(f"printed: {text}") == 1, dev.text()
     for text in ("keeps its current state", "not deployed", "old has started", "top level", "Traceback"):
         assert text not in dev.text()
+    clear_world(dev_world_dir(shop))
+    assert not list((tmp_path / "share").rglob("dev-migrations*")), "--fresh forgets the migrations"
 
 
 @pytest.mark.long

@@ -79,8 +79,8 @@ async def dev(
             "-g",
             envvar="AGENTWORLD_GATEWAY",
             metavar="URL",
-            help="Gateway of a world on this machine. Default: the world on port 8080 if no rules of another"
-            " project would be replaced there, or else a development world for the first FILE.",
+            help="Gateway of a world on this machine. Default: the project's world or the world on port 8080 if no"
+            " rules of another project would be replaced there, or else a development world for the first FILE.",
         ),
     ] = None,
     port: Annotated[

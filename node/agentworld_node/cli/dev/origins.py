@@ -44,10 +44,6 @@ class Origins:
                 del origins[outdated]
             self._world_dir.write(self._file, json.dumps(origins).encode())
 
-    def files(self) -> list[Path]:
-        """Return the files that ``dev`` has deployed, oldest first."""
-        return [Path(path) for path in self._read().values()]
-
     async def find_owner(self, client: GatewayClient, module_id: str, file: Path) -> str:
         """Describe where the world's module with this ID came from, or return "" if ``file`` may replace it."""
         if self._is_named:

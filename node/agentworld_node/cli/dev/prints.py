@@ -97,11 +97,13 @@ class RulePrints:
         self._deployed: dict[str, _Deployed] = {}
         self._waiting = asyncio.Queue[tuple[int, Scripts]](MAX_WAITING_BLOCKS)
         self._throttle: LineThrottle[None] = LineThrottle()
-        self._fatal_hashes: set[str] = set()
+        self._suspended: set[str] = set()
 
     def expect(self, file: Path, module: ModuleFile) -> None:
         """Remember a script before it is deployed, because its first calls can precede the end of the deployment."""
-        self._fatal_hashes = set()
+        # Only the version that this save replaces stays suspended, because it runs for a few more blocks.
+        self._suspended &= {key for key, item in self._deployed.items() if item.file == file}
+        self._suspended.discard(module.manifest["wasm_hash"])
         if any(map(uses_print, module.sources)):
             self._deployed[module.manifest["wasm_hash"]] = _Deployed(file, module)
         if len(self._deployed) > MAX_SCRIPTS:
@@ -145,12 +147,15 @@ class RulePrints:
     async def show_next(self, *, everything: bool, quiet: bool) -> None:
         """Wait for a block, and print its output."""
         height, scripts = await self._waiting.get()
-        if scripts.keys() <= self._fatal_hashes:  # this includes the case that no script prints any more
+        scripts = {key: script for key, script in scripts.items() if key not in self._suspended}
+        if not scripts:
             await self._worker.stop()
             return
         reply = await self._worker.request(height, scripts)
         if reply is None:
-            self._fatal_hashes = set(scripts)  # a rule for the beat would otherwise keep a core busy
+            # A rule for the beat would keep a core busy. A newer version of a file may already be the correction.
+            oldest = {path: key for key, (path, _, _) in reversed(scripts.items())}
+            self._suspended.update(oldest.values())
             self._report_skipped(f"block {height} and until the next save", "a rule did not finish in CPython")
             return
         for call in reply["calls"]:

@@ -42,14 +42,14 @@ from agentworld_core.errors import (
 )
 from agentworld_core.world.actions import EXAMPLES
 from agentworld_core.world.events import AGENT_MOVED
-from agentworld_core.world.modules.apply import ACTION_TAKEN
+from agentworld_core.world.modules.apply import ACTION_TAKEN, MODULE_CALL_FAILED
 from agentworld_core.world.modules.governance import MAX_REASON
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.dev.event_lines import is_failure, print_message, problem_key, styled_event
-from agentworld_node.cli.dev.failures import describe_failures
+from agentworld_node.cli.dev.failures import FailureHints
 from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.dev.log_throttle import LineThrottle
 from agentworld_node.cli.dev.migrations import MigrationReports
@@ -157,7 +157,7 @@ class DevSession:
         self._throttle: LineThrottle[Text] = LineThrottle()
         self._checked_ids: set[str] | None = None
         self._reported_tables: set[tuple[str, str]] = set()
-        self._debug_arguments: dict[str, list[str]] = {}
+        self._failure_hints = FailureHints(client, gateway)
         self._migrations = MigrationReports(client, output, world_dir=origins.folder)
         self.prints = RulePrints(PrintWorker(gateway), output)
 
@@ -239,34 +239,24 @@ class DevSession:
         """
         async for block in self._client.events(patience=math.inf):
             self.prints.add_block(block, quiet=quiet)
-            failures = []
             for event in block["events"]:
-                is_wanted = is_failure(event) or not quiet
-                if is_wanted and self._print_event(block["height"], event, everything=everything) and is_failure(event):
-                    failures.append(event)
+                if self._is_relevant(event) and (is_failure(event) or not quiet):
+                    await self._print_event(block, event, everything=everything)
                 self._migrations.report_event(event)
-            if failures and self._output is not Output.json:
-                await self._explain_failures(block, failures)
 
-    def _print_event(self, height: int, event: Mapping[str, Any], *, everything: bool) -> bool:
-        """Print an event unless it is hidden or throttled, and return whether it was printed."""
-        if not self._is_relevant(event):
-            return False
-        line = Text.assemble((f"{height}  ", "bold"), styled_event(event))
-        is_shown = everything or self._passes_throttle(event, line)
-        if is_shown:
-            print_message(self._output, event, line)
-        return is_shown
-
-    async def _explain_failures(self, block: Mapping[str, Any], failures: Sequence[Mapping[str, Any]]) -> None:
+    async def _print_event(self, block: Mapping[str, Any], event: Mapping[str, Any], *, everything: bool) -> None:
+        """Print an event unless it is throttled, and the hints for a failure."""
+        line = Text.assemble((f"{block['height']}  ", "bold"), styled_event(event))
+        if not everything and not self._passes_throttle(event, line):
+            return
+        print_message(self._output, event, line)
+        if event["kind"] != MODULE_CALL_FAILED or self._output is Output.json:
+            return
         try:
-            for line in await describe_failures(
-                self._client, block, failures=failures, arguments=self._debug_arguments, gateway=self._gateway
-            ):
-                console.print(Text(line))
+            console.print(Text("\n".join(await self._failure_hints.describe(block, event))))
         except AgentWorldError as error:
             print_error(error, self._output)
-        if any(event["payload"]["code"] == "out_of_fuel" for event in failures):
+        if event["payload"]["code"] == "out_of_fuel":
             self._explain_fuel_once()
 
     def _explain_fuel_once(self) -> None:
@@ -325,8 +315,7 @@ class DevSession:
             # Read these first: once the rules are active, a beat can change both, even in a new world.
             stored = await read_record(self._client, ModuleStateRecord, module_id)
             finished_migrations = await self._migrations.read_finished(module, stored.state if stored else b"")
-            settings = [f"--set={name}={value}" for name, value in (source.parameters or {}).items()]
-            self._debug_arguments[module_id] = [str(source.file.absolute()), *settings]
+            self._failure_hints.add_module(module_id, source.file, parameters=source.parameters or {})
             self.prints.expect(source.file, module)
             version, height = await self._activate(module, source.file)
         except AgentWorldError as error:

@@ -60,9 +60,9 @@ async def test_a_replay_that_dies_is_tried_again_only_after_a_save(capsys) -> No
     await commit(shown, 1)
     await commit(shown, 2)
     assert capsys.readouterr().out.count("until the next save") == 1
-    shown.expect(FILE, LOUD)
+    shown.expect(FILE, ModuleFile(b"", {"wasm_hash": "fixed"}, "print()"))
     await commit(shown, 3)
-    assert replayed(worker) == [(1, ["loud"]), (3, ["loud"])]
+    assert replayed(worker) == [(1, ["loud"]), (3, ["fixed"])]
 
 
 async def test_a_flood_is_throttled_without_hiding_a_failure(capsys, monkeypatch: pytest.MonkeyPatch) -> None:
