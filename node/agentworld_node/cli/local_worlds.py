@@ -223,6 +223,8 @@ def only_running_world_dir(*, command: str = "down") -> Path:
     message = (
         "several worlds are running on this machine" if candidates else "no world is running in the default location"
     )
+    if not own and project_worlds():
+        message = "the world of this project is stopped, and only other worlds are running"
     commands = " or ".join(f"`agentworld {command} {world_arguments(world_dir)}`" for world_dir in running)
     raise NotAvailable(message, field="WORLD", remedy=f"use {commands}")
 
