@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld.values import alone
+from agentworld_client.overrides import hash_value, read_overrides, with_overrides
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
 from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
@@ -74,13 +75,22 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
         return _replace_values(path, source, values)
 
 
+def literal_values(path: Path, source: bytes) -> dict[str, object]:
+    """Return the values of a script's parameters without running it. Raises InvalidField for bad syntax."""
+    values = {}
+    for name, (value, _) in parameters_in(_parse(path, source)[1]).items():
+        with suppress(ValueError, TypeError, RecursionError):  # the value is computed
+            values[name] = ast.literal_eval(value)
+    return values
+
+
 def without_values(path: Path, source: bytes) -> bytes:
     """Return a script's source without the literal values of its parameters, or unchanged if it cannot be parsed.
 
     Strings stay, because the build reads them as the names of tables and events.
     """
     try:
-        lines, tree = _parse(path, source)
+        lines, tree = _parse(path, with_overrides(source, {}))
     except InvalidField:
         return source  # the build reports the error
     for value, _ in reversed(parameters_in(tree).values()):
@@ -93,6 +103,7 @@ def without_values(path: Path, source: bytes) -> bytes:
 
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parse(path, source)
+    overrides = read_overrides(source)
     assignments = Counter(
         node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store
     )
@@ -120,14 +131,17 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
             schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
         # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
         types = [] if schema or annotation is None else _scalar_types(annotation)
-        new = repr(_convert_value(value, default, field, schema=schema, types=types))
+        value = _convert_value(value, default, field, schema=schema, types=types)
+        new = repr(value)
         if new != repr(default):  # an unchanged value must build to the same module
+            if overrides.setdefault(name, hash_value(default)) == hash_value(value):
+                del overrides[name]  # a fork has restored the original value
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
             if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
                 new = "(" + new + "\n" * (last - first) + ")"
             before, after = lines[first][: old.col_offset], lines[last][old.end_col_offset :]
             lines[first : last + 1] = [before + new.encode() + after]
-    return b"\n".join(lines)
+    return with_overrides(b"\n".join(lines), overrides)
 
 
 def _parse(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:

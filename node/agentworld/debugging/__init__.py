@@ -10,6 +10,7 @@ The world is never changed. Its own code runs only in the sandbox; only the file
 
 from __future__ import annotations
 
+import warnings
 from pathlib import Path
 
 from agentworld.chain import MemoryChain
@@ -18,6 +19,7 @@ from agentworld.debugging.history import check_heights, find_step, rerun_range
 from agentworld.debugging.local_rules import Files, LocalRules
 from agentworld.debugging.observing import Observer
 from agentworld.debugging.results import LocalFile, Outcome, Rerun
+from agentworld.debugging.summary import RangeSummary
 from agentworld.fast.chain import FastChain
 from agentworld.sources import open_source, run_to_completion
 from agentworld.world import World
@@ -80,22 +82,33 @@ def find_changes(
 
     Each one is judged from its recorded state, so one change does not cause others. The rules run in the sandbox, and
     the results have no prints. The other arguments are as for ``rerun``.
+
+    Raises NotFound if nothing in the range calls the files. Warns about a file that replaces no module.
     """
     files = [modules] if isinstance(modules, str | Path) else list(modules)
     if not files:
         raise InvalidField("is empty, so nothing could change", field="modules", remedy="pass the edited files")
-    rules = LocalRules(files, parameters)
-    if isinstance(source, World):
-        chain = _chain_of(source, genesis_hash)
-        steps = (_step_at(chain, height) for height in check_heights(first, last, source.height))
-        return [run for step in steps for run in rerun_block(step, rules, native=False) if not run.same]
+    rules, summary = LocalRules(files, parameters), RangeSummary()
 
-    async def read() -> list[Rerun]:
+    async def read() -> None:
         async with open_source(str(source), token=token, ca_file=ca_file) as opened:
             genesis = await check_trusted(opened, genesis_hash)
-            return [run async for run in rerun_range(opened, genesis, rules, first=first, last=last) if not run.same]
+            async for run in rerun_range(opened, genesis, rules, first=first, last=last):
+                summary.add(run)
 
-    return run_to_completion(read())
+    if isinstance(source, World):
+        chain = _chain_of(source, genesis_hash)
+        for height in check_heights(first, last, source.height):
+            for run in rerun_block(_step_at(chain, height), rules, native=False):
+                summary.add(run)
+    else:
+        run_to_completion(read())
+    for note in dict.fromkeys(note for _, file in summary.files if file.status == "new" for note in rules.notes[file]):
+        warnings.warn(note, stacklevel=2)
+    if not summary.checked:
+        message = "nothing was checked, because no action or beat in the range calls these rules"
+        raise NotFound(message, field="modules", remedy="choose other blocks or files")
+    return summary.changes
 
 
 def _chain_of(world: World, genesis_hash: str | None) -> MemoryChain:

@@ -109,9 +109,10 @@ class _Replay:
         action = None if position is None else self._input.actions[position]
         state = before = self._run.draft.tree_with(_record_classes())
         notes = [note for item in self._replacements for note in item.notes]
-        for module_id, name in self._migrations:
-            state = migrate(state, self._installed, module_id=module_id, name=name)
-            notes.append(f"the new migration {name} has converted the recorded state first")
+        if self._migrations and self._calls_rules(state, action):
+            for module_id, name in self._migrations:
+                state = migrate(state, self._installed, module_id=module_id, name=name)
+                notes.append(f"the new migration {name} has converted the recorded state first")
         first = FirstPass(engine())
         trial = self._branch(state, action, first)
         observed = None
@@ -150,6 +151,14 @@ class _Replay:
         rerun = replace(rerun, exercised=any(file.module_id in called or not rerun.same for file in rerun.files))
         # Rules can also subscribe to other events at the start of a block, such as the expiry of an effect.
         return rerun if action or trigger.kind == STEP_BEAT or called or rerun.exercised else None
+
+    def _calls_rules(self, state: Tree, action: ActionEnvelope | None) -> bool:
+        """Return whether any module is called. Finding out costs far less than migrating a table."""
+        probe = FirstPass(engine())
+        run = self._branch(state, action, probe)
+        probe.align(run.events, ())
+        self._execute(run, action)
+        return bool(probe.calls)
 
     def _branch(self, state: Tree, action: ActionEnvelope | None, sandbox: Sandbox) -> StepRun:
         """Return a run with the local files that continues from the current point of the replay."""

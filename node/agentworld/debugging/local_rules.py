@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import functools
-import json
-import tempfile
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from agentworld.debugging.deployed_code import has_source, inherit_parameters, read_entry
 from agentworld.debugging.results import LocalFile
-from agentworld.modules import LoadedModule, ScriptSource, build_module, load_modules
+from agentworld.modules import LoadedModule, ScriptSource, build_module, build_quietly, load_modules
 from agentworld.parameters import share, with_parameters
-from agentworld.values import alone
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.genesis_modules import install_modules, with_new_version
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
-from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, sections_of
+from agentworld_core.world.modules.sandbox import sections_of
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
@@ -47,6 +46,7 @@ class LocalRules:
         items = [files] if isinstance(files, str | Path) else list(files)
         loaded = load_modules(items)
         values = share({code.path: code.source for code in loaded if isinstance(code, ScriptSource)}, parameters or {})
+        self._given_names = frozenset(parameters or ())
         self._files: list[tuple[Path, LoadedModule]] = []
         for item, code in zip(items, loaded, strict=True):
             if isinstance(code, ScriptSource):
@@ -54,16 +54,20 @@ class LocalRules:
                 self._files.append((code.path, code._replace(source=source)))
             else:
                 self._files.append((Path(str(item)), code))
+        self.notes: dict[LocalFile, dict[str, None]] = defaultdict(dict)
+        """The notes of all comparisons so far, as an ordered set for each file and status."""
         self._latest: tuple[ModuleTable | None, list[Replacement]] | None = None
 
     def compare(self, tree: Tree) -> list[Replacement]:
         """Compare each file with the active module of the same id. Raises InvalidField if a file cannot be built."""
         table = open_table(tree)
         if self._latest is None or self._latest[0] is not table:
-            replacements = [_compare(path, code, tree) for path, code in self._files]
+            replacements = [_compare(path, code, tree, keep=self._given_names) for path, code in self._files]
             ids = [item.file.module_id for item in replacements]
             if repeated := [module_id for module_id in ids if ids.count(module_id) > 1]:
                 raise InvalidField(f"two files are the module {repeated[0]}", field="modules", remedy="pass only one")
+            for item in replacements:
+                self.notes[item.file].update(dict.fromkeys(item.notes))
             self._latest = table, replacements
         return self._latest[1]
 
@@ -77,7 +81,7 @@ def install(tree: Tree, replacements: Iterable[Replacement]) -> Tree:
     return draft.tree()
 
 
-def _compare(path: Path, code: LoadedModule, tree: Tree) -> Replacement:
+def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str]) -> Replacement:
     module = build_module(code, native=True)
     manifest: Any = manifest_of(module, "modules")
     module_id, draft = manifest["module_id"], StateDraft(tree)
@@ -95,26 +99,18 @@ def _compare(path: Path, code: LoadedModule, tree: Tree) -> Replacement:
     if not isinstance(code, ScriptSource):
         status = "edited" if with_new_version(manifest, tree) else "deployed"
         return Replacement(describe(status=status), module, None, deployed, ())
-    if content_id(module.code) == old["wasm_hash"] or _has_source(deployed, module_id, code):
-        return Replacement(describe(status="deployed"), genesis_module(old, deployed), script, deployed, ())
-    notes = _compare_parameters(path, module.code, deployed)
+    script, notes = inherit_parameters(code, deployed, keep=keep)
+    module, _ = build_quietly(script, native=True)
+    manifest = manifest_of(module, "modules")
+    if content_id(module.code) == old["wasm_hash"] or has_source(deployed, script):
+        return Replacement(describe(status="deployed"), genesis_module(old, deployed), script, deployed, notes)
+    differences = _compare_parameters(path, module.code, deployed)
     # Another release may have adapted the same source differently for its interpreter.
     is_comparable = _functions_of(deployed).endswith(_functions_of(module.code)[_STUB_BYTES:])
     if is_comparable:
         manifest["limits"] |= old.get("limits", {})
-    file = describe(status="edited" if is_comparable or notes else "unknown")
-    return Replacement(file, genesis_module(manifest, module.code), script, deployed, notes)
-
-
-def _has_source(deployed: bytes, module_id: str, code: ScriptSource) -> bool:
-    """Return whether a module was built from these files. Its memory has the text of each, between zero bytes."""
-    from agentworld_sandbox.scripts import collect_files  # it needs wasmtime, which is optional
-
-    with tempfile.TemporaryDirectory() as directory, alone:
-        for name, content in code.imports.items():
-            Path(directory, f"{name}.py").write_bytes(content)
-        files = collect_files(module_id, code.path.name, code.source, Path(directory), native=True)
-    return all(text and b"\0" + text + b"\0" in deployed for _, name, text in files if not name.startswith("<"))
+    file = describe(status="edited" if is_comparable or differences else "unknown")
+    return Replacement(file, genesis_module(manifest, module.code), script, deployed, notes + differences)
 
 
 def _functions_of(code: bytes) -> bytes:
@@ -122,16 +118,9 @@ def _functions_of(code: bytes) -> bytes:
 
 
 def _compare_parameters(path: Path, local: bytes, deployed: bytes) -> tuple[str, ...]:
-    old = _parameters_of(deployed)
+    old = read_entry(deployed, "parameters")
     return tuple(
         f"the world had {name} = {old[name]}, but {path.name} has {value}"
-        for name, value in _parameters_of(local).items()
+        for name, value in read_entry(local, "parameters").items()
         if old.get(name, value) != value
     )
-
-
-def _parameters_of(code: bytes) -> dict[str, object]:
-    try:
-        return dict(json.loads(custom_section(code, DESCRIPTION))["parameters"])
-    except (ValueError, LookupError, TypeError, RecursionError):
-        return {}  # the description is optional, and the kernel does not validate it

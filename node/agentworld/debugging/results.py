@@ -11,7 +11,8 @@ from typing import Any
 from agentworld_client.json_format import document
 from agentworld_core.dataclass import dataclass
 
-_PLACES = re.compile(r'File "[^"]*", line \d+(, in \w+)?: | \((called from|last row read:) .*')
+_PLACES = re.compile(r'File "[^"]*", line \d+(, in \w+)?: | \((called from|last row read:|while migrating) .*')
+_MIN_CUT_BYTES = 80  # format_failure leaves more than this of an error
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,6 +97,8 @@ class Rerun:
     def differences(self) -> tuple[str, ...]:
         """The names of the fields in which the two outcomes differ. A failure that has only moved is the same."""
         recorded, new = _comparable(self.recorded), _comparable(self.outcome)
+        if _are_same_failures(self.recorded, self.outcome):
+            del recorded["failures"]
         # Python considers 1, 1.0 and True equal, but the world does not.
         return tuple(name for name in recorded if repr(recorded[name]) != repr(new[name]))
 
@@ -118,13 +121,26 @@ class Rerun:
         }
 
 
+def _are_same_failures(one: Outcome, other: Outcome) -> bool:
+    return len(one.failures) == len(other.failures) and all(
+        first[:2] == second[:2] and _is_same_error(first[2], second[2])
+        for first, second in zip(one.failures, other.failures, strict=True)
+    )
+
+
+def _is_same_error(*texts: str) -> bool:
+    """Compare texts without their places. A long text was cut at a point that depends on the length of those."""
+    errors = [_PLACES.sub("", text) for text in texts]
+    cuts = [len(error) - 3 for error in errors if error.endswith("...") and len(error.encode()) >= _MIN_CUT_BYTES]
+    return len({error[: min(cuts, default=None)] for error in errors}) == 1
+
+
 def _comparable(outcome: Outcome) -> dict[str, Any]:
     return {
         "code": outcome.code,
         "message": "" if outcome.failures else outcome.message,  # it repeats the text of the failure
         "results": dict(outcome.results),
-        # A long text is cut at a point that depends on the length of its places.
-        "failures": [[module, code, _PLACES.sub("", text)[:80]] for module, code, text in outcome.failures],
+        "failures": outcome.failures,
         "events": list(outcome.events),
         "changes": {key: after for key, (_, after) in outcome.changes.items()},
     }

@@ -6,16 +6,20 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from agentworld.debugging import find_changes, rerun
+from agentworld.debugging import block, deployed_code, find_changes, rerun
 from agentworld.debugging.block import rerun_block
 from agentworld.debugging.history import rerun_range
 from agentworld.debugging.local_rules import LocalRules
+from agentworld.modules import ScriptSource, build_module
 from agentworld.sources import open_source, run_to_completion
+from agentworld.tracebacks import format_failure
 from agentworld.world import World
 from agentworld_client.audit.history import Step
+from agentworld_client.overrides import hash_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import execute
 from agentworld_core.ledger.solo import solo_header
@@ -205,3 +209,64 @@ def test_every_action_in_a_data_directory_repeats_its_outcome(release, tmp_path)
     subprocess.run(["tar", "xf", COMPAT / f"release-{release}/world.tar.xz", "-C", tmp_path], check=True)
     (directory,) = tmp_path.iterdir()
     assert {run.same for run in run_to_completion(rerun_all(directory))} == {True}
+
+
+def test_overridden_parameters_are_inherited_unless_they_are_edited_or_set(tmp_path):
+    source = SHOP.replace("FEE = 1", 'FEE = 1\nSIGN = ""').replace("action.time_ms]", "SIGN]")
+    file = write(tmp_path, source)[0]
+    world = World([file], FEE=7, SIGN="'\"\nraise SystemExit # \0" * 9)
+    (receipt,) = world.step(world.agent("ada").action("shop.buy", count=1))
+    run = rerun(world, receipt, file)
+    assert (run.same, run.files[0].status, run.error) == (True, "deployed", None)
+    assert run.notes == ("shop.py runs with the world's values of FEE, SIGN",)
+
+    def source_of(text, **parameters):
+        return LocalRules(write(tmp_path, text)[0], parameters).compare(world._chain.state.tree)[0].script.source
+
+    assert b"FEE = 7" in source_of(source + "print(1)")
+    assert b"FEE = 2" in source_of(source.replace("FEE = 1", "FEE = 2"))
+    assert b"FEE = 1" in source_of(source, FEE=1)
+
+
+@pytest.mark.parametrize("value", [b"__import__('os').getpid()", b"'7'", b"1e999", b"("])
+def test_a_recorded_parameter_that_is_no_valid_literal_is_not_inherited(tmp_path, monkeypatch, value):
+    monkeypatch.setattr(deployed_code, "read_entry", lambda *_: {"FEE": hash_value(1)})
+    monkeypatch.setattr(deployed_code, "_read_files", lambda *_: {"shop.py": b"FEE = " + value})
+    script = ScriptSource(tmp_path / "shop.py", b"FEE = 1\n", {})
+    result, notes = deployed_code.inherit_parameters(script, b"", keep=())
+    assert (result, notes) == (script, ("the world overrides FEE with a value that shop.py cannot take",))
+
+
+def test_swapped_or_removed_imports_are_not_the_deployed_code(tmp_path):
+    imports = {"low": b"X = 1\n", "high": b"X = 2\n", "bisect": b"X = 3\n"}
+    script = ScriptSource(tmp_path / "My Tax.py", b"import low, high, bisect\n" + TAX.encode(), imports)
+    code = build_module(script, native=True).code
+    assert deployed_code.has_source(code, script)
+    for others in (imports | {"low": b"X = 2\n", "high": b"X = 1\n"}, {"low": b"X = 1\n", "high": b"X = 2\n"}):
+        assert not deployed_code.has_source(code, script._replace(imports=others))
+
+
+@pytest.mark.parametrize(("length", "same"), [(100, False), (300, True)])
+def test_failures_are_compared_as_far_as_they_were_recorded(shop, length, same):
+    run = rerun(shop[0], shop[1][1])
+    texts = [format_failure([("shop.py", line, "buy")], "x" * length + str(line), "") for line in (9, 1000)]
+    recorded, outcome = (replace(run.outcome, failures=(("shop", "trap", text),)) for text in texts)
+    assert replace(run, recorded=recorded, outcome=outcome).same is same
+
+
+def test_a_range_that_calls_no_rule_is_an_error(shop):
+    with pytest.raises(AgentWorldError, match="nothing was checked"):
+        find_changes(shop[0], shop[2], last=1)
+
+
+def test_a_copy_under_another_name_is_reported(shop, tmp_path):
+    (tmp_path / "tax2.py").write_text(TAX.replace('state["draw"] = ', ""))
+    with pytest.warns(UserWarning, match="had no module tax2"):
+        assert find_changes(shop[0], tmp_path / "tax2.py") == []
+
+
+def test_migrations_run_only_for_actions_that_call_a_rule(shop, tmp_path, monkeypatch):
+    files = write(tmp_path, SHOP + '@migration("same", people)\ndef same(state, key, row):\n    pass\n')
+    monkeypatch.setattr(block, "migrate", spy := Mock(wraps=block.migrate))
+    assert find_changes(shop[0], files) == []
+    assert spy.call_count == len(shop[1]) + 1  # and the beat, but nothing in the block of the registration

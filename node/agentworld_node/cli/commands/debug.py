@@ -15,7 +15,8 @@ from agentworld.debugging.block import rerun_target
 from agentworld.debugging.history import find_step, rerun_range
 from agentworld.debugging.local_rules import LocalRules
 from agentworld.debugging.observing import Observer
-from agentworld.debugging.results import LocalFile, Rerun
+from agentworld.debugging.results import Rerun
+from agentworld.debugging.summary import RangeSummary
 from agentworld_client.audit.checkpoint import is_missing
 from agentworld_client.audit.history import state_at
 from agentworld_client.audit.inspector import check_trusted
@@ -27,7 +28,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.messages import Genesis
 from agentworld_core.terminal import printable
 from agentworld_core.world.tree import Tree
-from agentworld_node.cli.app import INTERRUPTED, Answer, app, command
+from agentworld_node.cli.app import DIFFERENT, INTERRUPTED, NOTHING_CHECKED, Answer, app, command
 from agentworld_node.cli.debug.report import describe_file, print_difference, print_rerun
 from agentworld_node.cli.debug.target import FIELD, parse_target, resolve_target
 from agentworld_node.cli.debug.terminal import lend_terminal
@@ -41,7 +42,6 @@ from agentworld_node.cli.world_sources import open_source
 from agentworld_node.module_files import parse_parameters
 from agentworld_sandbox.scripts import module_id_of
 
-DIFFERENT, NOTHING_CHECKED = 5, 6
 MAX_LISTED = 1_000
 """The number of differences that are kept in memory and listed. All are counted."""
 
@@ -85,7 +85,7 @@ async def debug(
     and debuggers work. All other modules run in the sandbox. With -o json, prints and pdb use standard error.
 
     The outcome always comes from a run in the sandbox, so changing a variable in pdb does not affect it. New migrations
-    convert the recorded state first. Prints are cut after 65,536 characters.
+    convert the recorded state before each call, which is slow for large tables. Prints are cut after 65,536 characters.
 
     With --from or --to, the command lists the actions and beats whose outcome the files would change, up to 1,000. Each
     runs in the sandbox, from its recorded state.
@@ -208,33 +208,30 @@ def _print_with_hints(run: Rerun, *, post_mortem: bool) -> None:
 
 async def _check_history(world: WorldSource, genesis: Genesis, *, rules: LocalRules, first: int, last: int) -> Answer:
     """Run a range of blocks again, and return the differences as the command's result."""
-    checked, changed, listed = 0, 0, list[Rerun]()
-    files: tuple[LocalFile, ...] = ()
+    summary = RangeSummary(MAX_LISTED)
     with progress_bar("checking") as advance, _explain_missing_history():
         async for run in rerun_range(world, genesis, rules, first=first, last=last, progress=advance):
-            files, is_same = run.files, run.same
-            if run.exercised or not is_same:
-                checked += 1
-            if not is_same:
-                changed += 1
-                if len(listed) < MAX_LISTED:
-                    listed.append(run)
+            summary.add(run)
+    checked, changed, listed = summary.checked, summary.changed, summary.changes
+    notes = [note for _, file in summary.files for note in rules.notes[file]]
+    notes = list(dict.fromkeys(notes + [note for run in listed for note in run.notes]))
 
     def print_text() -> None:
         for run in listed:
             print_difference(run)
         if changed > len(listed):
             print_line(f"and {changed - len(listed)} more, from block {listed[-1].height} on")
-        for note in dict.fromkeys(note for run in listed for note in run.notes):
+        for note in notes:
             print_line(printable(f"note: {note}"))
-        for file in files:
-            print_line(describe_file(file))
+        has_deployments = len({height for height, _ in summary.files}) > 1
+        for height, file in summary.files:
+            print_line((f"from block {height}: " if has_deployments else "") + describe_file(file))
         if checked:
             print_line(f"{changed} of {checked} actions and beats in blocks {first} to {last} would change")
         else:
             print_line(f"nothing was checked: no action or beat in blocks {first} to {last} calls these rules")
 
-    document: dict[str, Any] = {"from": first, "to": last, "checked": checked, "changed": changed}
+    document: dict[str, Any] = {"from": first, "to": last, "checked": checked, "changed": changed, "notes": notes}
     document["changes"] = [run.as_dict() for run in listed]
     if not checked:
         return Answer(document, print_text, NOTHING_CHECKED)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import warnings
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -95,6 +97,8 @@ def test_exit_code_of_a_range_tells_differences_from_errors_and_from_no_check(la
     assert invoke(*words, "--from", 1).exit_code == 0
     assert invoke(*words, "--to", 1).exit_code == 6
     Path("lake.py").write_text(LAKE.replace("100", "50"))
+    documented = TESTING.partition("$ agentworld debug --from 1 lake.py\n")[2].partition("```")[0]
+    assert re.sub("[0-9a-f]{64}", "ID", invoke(*words, "--from", 1).stdout) == re.sub(r"\w+…", "ID", documented)
     result = invoke(*words, "--from", 1, "-ojson")
     assert result.exit_code == 5
     assert [change["action_id"] for change in json.loads(result.stdout)["changes"]] == [lake.large.action_id]
@@ -183,3 +187,22 @@ def test_commands_show_the_payload_of_a_rejected_action(node, ada):
     action_id, height = rows[1]["action_id"], rows[1]["height"]
     for words in (("inspect", "receipt", action_id), ("inspect", "block", height), ("debug", action_id)):
         assert '"body": "second"' in invoke(*words).stdout
+
+
+def test_range_names_the_blocks_of_each_deployed_version(lake, monkeypatch):
+    rerun_range = debug.rerun_range
+
+    async def deployed_in_the_last_block(*args, **options):
+        async for run in rerun_range(*args, **options):
+            yield run if run.height == lake.height else replace(run, files=(replace(run.files[0], status="edited"),))
+
+    monkeypatch.setattr(debug, "rerun_range", deployed_in_the_last_block)
+    shown = invoke("debug", "lake.py", "-s", "bug.tar", "--from", 1).stdout
+    assert "from block 1: lake.py differs" in shown
+    assert f"from block {lake.height}: lake.py is the code" in shown
+
+
+def test_range_shows_a_file_that_was_never_called(lake):
+    Path("pond.py").write_text("from agentworld import on\n@on('pond.fish')\ndef fish(state, action):\n    pass\n")
+    shown = invoke("debug", "lake.py", "pond.py", "-s", "bug.tar", "--from", 1).stdout
+    assert "to replace lake, give the file that name" in shown
