@@ -29,6 +29,8 @@ from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_node.cli.app import app
 from agentworld_sandbox.scripts import build_script
 
+pytestmark = pytest.mark.filterwarnings("ignore:a view fails if it changes")
+
 GUIDE = (Path(__file__).parents[3] / "docs/guides/private-state.md").read_text(encoding="utf-8")
 HASH = re.compile("[0-9a-f]{64}")
 
