@@ -277,6 +277,15 @@ spec:
                   for a release that is newer than the operator, and not set for other WebAssembly.
                 type: string
                 maxLength: 64
+              buildWarnings:
+                description: Probable mistakes that the build has found in the Python source, each with its file, line and
+                  remedy. They do not stop the deployment. At most 16 are listed.
+                type: array
+                maxItems: 16
+                x-kubernetes-list-type: atomic
+                items:
+                  type: string
+                  maxLength: 1024
               sinceHeight:
                 description: Height of the block since which the version has been active.
                 type: integer
