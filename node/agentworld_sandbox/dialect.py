@@ -213,7 +213,7 @@ def _check_breakpoints(name: str, tree: ast.Module) -> None:
     """Raise InvalidField for a call of ``breakpoint``, which could not stop in a module."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "breakpoint":
-            remedy = "remove it, or run the script with World(..., native=True) or agentworld.testing.call"
+            remedy = "remove it to deploy; it stops in `agentworld debug`, World(..., native=True) and testing.call"
             raise script_error(name, node.lineno, "breakpoint() works only in a native run", remedy)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from agentworld.debugging.calls import FirstPass, SecondPass
-from agentworld.debugging.local_rules import LocalRules, install
+from agentworld.debugging.local_rules import LocalRules, install, refuse_copies
 from agentworld.debugging.migrating import find_new_migrations, migrate
 from agentworld.debugging.observing import Observer
 from agentworld.debugging.outcomes import build_outcome, decode_or_keep
@@ -83,6 +83,7 @@ class _Replay:
             for item in rules.compare(step.before)
             if item.file.status != "new" or later is None or ActiveRecord.read(later, item.file.module_id) is None
         ]
+        refuse_copies(self._replacements)
         self._installed = install(step.before, self._replacements)
         self._scripts = {item.file.module_id: item.script for item in self._replacements if item.script}
         self._migrations = [

@@ -31,6 +31,18 @@ def has_source(deployed: bytes, code: ScriptSource) -> bool:
     return recorded == {path: text for path, name, text in files if not name.startswith("<")}
 
 
+def is_copy(code: bytes, module_id: str, *, deployed: bytes, deployed_id: str) -> bool:
+    """Return whether a built script has all actions of a deployed one, and more than two thirds of its lines."""
+    actions = read_entry(deployed, "actions").keys()
+    if not actions or not actions <= read_entry(code, "actions").keys():
+        return False
+    lines, old_lines = (
+        set(b"".join(_read_files(module, [f"{name}.py"]).values()).splitlines()) - {b""}
+        for module, name in ((code, module_id), (deployed, deployed_id))
+    )
+    return 3 * len(lines & old_lines) > 2 * len(old_lines)
+
+
 def _read_files(deployed: bytes, paths: Collection[str]) -> dict[str, bytes]:
     """Return the text for each import path under which a module has a user's file, and not one of our library."""
     from agentworld_sandbox import binary, images

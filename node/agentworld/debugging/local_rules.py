@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agentworld.debugging.deployed_code import has_source, inherit_parameters, read_entry
+from agentworld.debugging.deployed_code import has_source, inherit_parameters, is_copy, read_entry
 from agentworld.debugging.results import LocalFile
 from agentworld.modules import LoadedModule, ScriptSource, build_module, build_quietly, load_modules
 from agentworld.parameters import share, with_parameters
@@ -37,6 +37,8 @@ class Replacement(NamedTuple):
     script: ScriptSource | None
     deployed: bytes
     notes: tuple[str, ...]
+    copy_of: str = ""
+    """The id of an active module of which a new file seems to be a renamed copy."""
 
 
 class LocalRules:
@@ -72,6 +74,15 @@ class LocalRules:
         return self._latest[1]
 
 
+def refuse_copies(replacements: Collection[Replacement]) -> None:
+    """Raise InvalidField for a renamed copy of a module, which would run beside it, unless both files were given."""
+    for item in replacements:
+        if item.copy_of and all(other.file.module_id != item.copy_of for other in replacements):
+            message = f"seems to be a copy of the module {item.copy_of}, but a file replaces the module with its name"
+            remedy = f"name it {item.copy_of}.py, in any directory; to run both modules, pass both files"
+            raise InvalidField(message, field=item.file.path.name, remedy=remedy)
+
+
 def install(tree: Tree, replacements: Iterable[Replacement]) -> Tree:
     """Return the state in which the local files are the active modules."""
     draft = StateDraft(tree)
@@ -82,18 +93,27 @@ def install(tree: Tree, replacements: Iterable[Replacement]) -> Tree:
 
 
 def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str]) -> Replacement:
-    module = build_module(code, native=True)
+    try:
+        module = build_module(code, native=True)
+    except InvalidField as error:
+        if error.message == f"{path.name} has no rules":
+            error.remedy = "pass the script that imports it; its imports are read from your files too"
+        raise
     manifest: Any = manifest_of(module, "modules")
     module_id, draft = manifest["module_id"], StateDraft(tree)
     script = code if isinstance(code, ScriptSource) else None
     describe = functools.partial(LocalFile, path=path, module_id=module_id)
     active = ActiveRecord.read(tree, module_id)
     if active is None:
-        note = f"the world had no module {module_id}, so {path.name} was added"
+        note, copy_of = f"the world had no module {module_id}, so {path.name} was added", ""
         if table := open_table(tree):
             names = " or ".join(other.module_id for other in table.modules)
             note += f"; to replace {names}, give the file that name"
-        return Replacement(describe(status="new"), module, script, b"", (note,))
+            for other in table.modules:
+                deployed = read_artifact(draft, other.wasm_hash) or b""
+                if is_copy(module.code, module_id, deployed=deployed, deployed_id=other.module_id):
+                    copy_of = other.module_id
+        return Replacement(describe(status="new"), module, script, b"", (note,), copy_of)
     old: Any = draft.existing(RegistryRecord, module_id, active.version).manifest
     deployed = read_artifact(draft, old["wasm_hash"]) or b""
     if not isinstance(code, ScriptSource):

@@ -215,6 +215,7 @@ async def _check_history(world: WorldSource, genesis: Genesis, *, rules: LocalRu
     checked, changed, listed = summary.checked, summary.changed, summary.changes
     notes = [note for _, file in summary.files for note in rules.notes[file]]
     notes = list(dict.fromkeys(notes + [note for run in listed for note in run.notes]))
+    notes = [note for note in notes if not any(other.startswith(f"{note};") for other in notes)]
 
     def print_text() -> None:
         for run in listed:

@@ -31,15 +31,22 @@ def print_rerun(run: Rerun) -> None:
         print_line("")
     inputs = [("id", run.action_id), ("payload", _format_json(run.payload))] if run.action_id else []
     inputs.append(("time", f"{format_time(run.time_ms)} (time_ms {run.time_ms})"))
-    inputs += [("file", describe_file(file)) for file in run.files]
+    for file in run.files:
+        place = f" at block {run.height}" if file.status == "edited" else ""
+        inputs.append(("file", describe_file(file) + place))
     _print_section(_describe_call(run), [*inputs, *(("note", note) for note in run.notes)])
     print_line("")
     if run.same:
         _print_section("The outcome is the same as recorded", _describe_outcome(run.outcome))
         return
-    _print_section("The outcome differs. Recorded:", _describe_outcome(run.recorded))
+    recorded, new = _describe_outcome(run.recorded), _describe_outcome(run.outcome)
+    _print_section("The outcome differs. Recorded:", _mark_differences(recorded, set(new)))
     print_line("")
-    _print_section("Now:", _describe_outcome(run.outcome))
+    _print_section("Now:", _mark_differences(new, set(recorded)))
+
+
+def _mark_differences(lines: list[_Line], others: set[_Line]) -> list[_Line]:
+    return [(f"{' ' if (label, text) in others else '*'} {label}", text) for label, text in lines]
 
 
 def print_difference(run: Rerun) -> None:
@@ -49,8 +56,10 @@ def print_difference(run: Rerun) -> None:
     if set(recorded) == set(new):
         print_line(f"  other {', '.join(run.differences)}")
         return
+    differing = set(recorded) ^ set(new)
+    noun = next(line[0] for line in recorded + new if line in differing).replace("changed", "change")
     for title, lines, others in (("recorded", recorded, set(new)), ("now", new, set(recorded))):
-        text = next((" ".join(line) for line in lines if line not in others), "-")
+        text = next((" ".join(line) for line in lines if line not in others), f"(no such {noun})")
         print_line(f"  {title:8}  {printable(value_text(text.removeprefix('result '), limit=200))}")
 
 

@@ -206,3 +206,20 @@ def test_range_shows_a_file_that_was_never_called(lake):
     Path("pond.py").write_text("from agentworld import on\n@on('pond.fish')\ndef fish(state, action):\n    pass\n")
     shown = invoke("debug", "lake.py", "pond.py", "-s", "bug.tar", "--from", 1).stdout
     assert "to replace lake, give the file that name" in shown
+
+
+@pytest.mark.parametrize(
+    ("source", "remedy"), [(LAKE.replace("100", "50"), "name it lake.py"), ("PRICE = 1\n", "script that imports it")]
+)
+def test_renamed_copy_and_imported_file_are_refused(lake, source, remedy):
+    Path("other.py").write_text(source)
+    result = invoke("debug", "other.py", "-s", "bug.tar", "--from", 1)
+    assert (result.exit_code, result.stdout, remedy in result.stderr) == (1, "", True), result.output
+
+
+def test_lines_that_differ_are_marked(lake):
+    insert("emit('lake.cast')")
+    shown = invoke("debug", lake.small.action_id, "lake.py", "-s", "bug.tar").stdout
+    assert [line.split() for line in shown.splitlines() if line.startswith("*")] == [["*", "event", "lake.cast", "{}"]]
+    assert "differs from the code that was deployed at block 2" in shown
+    assert "recorded  (no such event)" in invoke("debug", "lake.py", "-s", "bug.tar", "--from", 1).stdout
