@@ -5151,7 +5151,6 @@ spec:
                       revocationSerial:
                         type: integer
                         format: int64
-                        default: 0
                       issuer:
                         type: string
                       issuers:

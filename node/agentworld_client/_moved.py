@@ -78,6 +78,7 @@ ALIASES = {
     "agentworld_client.futures:Futures": "agentworld_client.audit.fork_comparison:ForkComparison",
     "agentworld_client.futures:compare_futures": "agentworld_client.audit.fork_comparison:compare_forks",
     "agentworld_client.futures:name_of": "agentworld_client.audit.fork_comparison:module_label",
+    "agentworld_client.gateway:Actions": "agentworld_core.messages:Actions",
     "agentworld_client.gateway:AgentWorldError": "agentworld_core.errors:AgentWorldError",
     "agentworld_client.gateway:InvalidField": "agentworld_core.errors:InvalidField",
     "agentworld_client.gateway:NonceUsed": "agentworld_core.errors:NonceUsed",

@@ -9,7 +9,7 @@ uses HTTP, and likewise after a connection that has ended without a single resul
 backoff, in the background, so that a proxy that hangs delays only the first actions.
 
 A proxy's 502 can mean either an outage or that it lacks WebSockets. The request over HTTP tells them apart: if it fails
-too, the socket's backoff starts anew.
+too, the socket's backoff is reset.
 """
 
 from __future__ import annotations

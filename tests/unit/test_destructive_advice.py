@@ -112,6 +112,7 @@ HARMLESS = (
     "delete the history of the world that this command created",
     "--fresh to start over",  # about a scratch world, and the flag's name states its effect
     "omit --fresh",
+    "delete {self._index_path} to search every block",  # the archive is complete without its index
     "the world was reset during startup",
     "delete %s %s/%s",  # the operator's log
     "failed to delete the Secret of the removed token",  # the operator's log

@@ -323,7 +323,7 @@ class PlayersStatus:
 
     ticket_secret_name: Annotated[str, text(253)] = ""  #: Secret with the key that signs tickets.
     #: Serial of the latest revocation of a player's tokens. Set only while all nodes enforce the current policy.
-    revocation_serial: Annotated[int, integer(0, 2**53 - 1)] = 0
+    revocation_serial: Number = None
     issuer: Annotated[str, text(512)] = ""  #: Issuer whose tokens are accepted besides tickets.
     issuers: Annotated[tuple[str, ...], items(text(512), 16)] = ()  #: All issuers whose tokens are accepted.
 

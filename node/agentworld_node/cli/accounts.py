@@ -48,7 +48,7 @@ def read_names(arguments: Sequence[str] | None, file: Path | None) -> list[str]:
     for name in names:
         # Such a name would be hashed as an account, and the result would look like an answer.
         if re.fullmatch(r"(?i)u-[0-9a-f]{8,}(…|\.\.\.|[,;\s].*)?", name) and not is_provider_id(name):
-            remedy = "give each ID by itself, as u- and 32 lower-case hexadecimal digits"
+            remedy = "give each ID separately, as u- and 32 lower-case hexadecimal digits"
             raise InvalidField("is not an agent ID", field="ID", value=name, remedy=remedy)
     return list(dict.fromkeys(names))
 
@@ -124,6 +124,6 @@ def _create_accounts(value: str, id_claims: Mapping[str, str]) -> list[Account]:
         if claim != "email" or is_address
     ]
     if not accounts:
-        remedy = "give each address by itself and without a name, as in ada@example.com"
+        remedy = "give each address separately and without a name, as in ada@example.com"
         raise InvalidField("is not an email address", field="ACCOUNT", value=value, remedy=remedy)
     return accounts

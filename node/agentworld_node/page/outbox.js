@@ -1,7 +1,7 @@
 // Deliver an agent's signed actions once and in order, over its socket or over HTTP.
 //
 // A world refuses an action that arrives after one with a higher nonce, and a gateway that crashes forgets the actions
-// that it has accepted. An action therefore stays in the outbox until it is committed or refused for good, and every
+// that it has accepted. An action therefore stays in the outbox until it is committed or finally refused, and every
 // new socket and every request starts with the oldest action there. The gateway keeps the order within a socket and
 // within a request, so no action overtakes another, whichever of them a proxy drops, delays or repeats.
 //

@@ -236,7 +236,7 @@ def write_cases(directory, cases):
 @pytest.mark.slow
 @pytest.mark.parametrize("path", ["shortcut", "kernel", "iterator"])
 def test_changes_of_global_objects_give_the_same_results_as_in_the_kernel(tmp_path, monkeypatch, path):
-    # An iterator makes the whole script run anew for each call, which would hide a fault in the other cases.
+    # An iterator makes the whole script run again for each call, which would hide a fault in the other cases.
     cases = {name: case for name, case in global_objects.CASES.items() if (name == "iterator") == (path == "iterator")}
     script, results = write_cases(tmp_path, cases.values()), []
     if path == "kernel":

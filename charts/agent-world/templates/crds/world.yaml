@@ -5158,7 +5158,6 @@ spec:
                       revocationSerial:
                         type: integer
                         format: int64
-                        default: 0
                       issuer:
                         type: string
                       issuers:

@@ -34,7 +34,7 @@ _REPORTS = {
     "skipped": ("was skipped, because the module is new in this world", "dim"),
     "failed": ("has failed, and blocks the module's actions; it continues when you save a correction", "red"),
     "edited": (
-        "has already finished, so your edit does not run; add a migration with a new name, or start over with --fresh",
+        "has already finished, so your edit does not run; add a migration with a new name",
         "yellow",
     ),
 }

@@ -13,6 +13,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.clock_skew import find_skews
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import MemberSeen, NodeStatus
 from agentworld_client.submit import Agent
 from agentworld_client.util.clock import unix_ms
@@ -169,9 +170,7 @@ async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotA
     status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
     _, actions = registrations(1)
 
-    class Client:
-        is_player = False
-
+    class Client(GatewayClient):
         async def submit(self, _actions: object, **_options: object) -> list[dict[str, str]]:
             return [{"action_id": actions[0].action_id, "status": "pooled"}]
 
@@ -179,6 +178,6 @@ async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotA
             return status.to_json()
 
     with pytest.raises(TimedOut) as caught:
-        await _send(Client(), actions, wait=True, output=Output.json)
+        await _send(Client("http://127.0.0.1:1"), actions, wait=True, output=Output.json)
     assert all(token in str(caught.value) for token in ("v0", "10 minutes", "v1"))
     assert str(caught.value) == text_snapshot
