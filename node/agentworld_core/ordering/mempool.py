@@ -36,7 +36,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
 from agentworld_core.ordering.gap_clock import GapClock, Transit
 from agentworld_core.ordering.turns import Queue, round_robin
-from agentworld_core.ordering.work_shares import MIN_BLOCK_REST_MS, TURN_WORK, WorkShares
+from agentworld_core.ordering.work_shares import MIN_BLOCK_REST_MS, TURN_WORK, TURN_WORK_PER_AGENT, WorkShares
 from agentworld_core.world.actions import AGENT_REGISTER, envelope_id
 
 SMALL_GAP_WAIT_MS = 500
@@ -521,8 +521,9 @@ class Mempool:
         """Yield the actions of the throttled agents for one turn with their sizes, or none during a rest."""
         if now_ms < self.shares.rest_until_ms:
             return
+        work_left = max(TURN_WORK, TURN_WORK_PER_AGENT * len(throttled))
         # A block has at most one turn, so a world with few blocks needs longer turns.
-        work_left = TURN_WORK * max(1, self.block_interval_ms // MIN_BLOCK_REST_MS)
+        work_left *= max(1, self.block_interval_ms // MIN_BLOCK_REST_MS)
         queues = ([action.action_id for action in self.of_actor(actor_id)] for actor_id in throttled)
         for action, size in round_robin(self._ready(action_ids, now_ms) for action_ids in queues):
             yield action, size
@@ -567,8 +568,12 @@ class Mempool:
             ordinary = self._ready(self._without(throttled, self._arrivals), now_ms)
             if any(public_key in self._keys for public_key in sorted(self.governance_keys)):
                 ordinary = (item for item in ordinary if item[0].public_key not in self.governance_keys)
-        # The turn precedes the other actions, because a flood of those would keep it out of every block.
-        return chain(self._governance.interleave(read), self._heavy_turn(throttled, now_ms), ordinary)
+        if throttled:
+            # Either group could fill every block, so they alternate. The first place alternates too, because a block
+            # may end after one expensive action.
+            turn = self._heavy_turn(throttled, now_ms)
+            ordinary = round_robin((turn, ordinary) if self._block_count % 2 else (ordinary, turn))
+        return chain(self._governance.interleave(read), ordinary)
 
     def _has_backlog(self, now_ms: int) -> bool:
         """Return whether the next block will probably be too small for all pending actions."""

@@ -32,6 +32,11 @@ MAX_DEBT = 300_000_000
 ACTIVE_MS = 15_000
 """An agent is active for this long after a call."""
 TURN_WORK = 20_000_000
+TURN_WORK_PER_AGENT = 2_000_000
+"""The work that an agent could repay during the shortest rest. A turn has at least this much for each heavy agent.
+
+With a fixed turn, one light agent would reduce a world of hundreds of busy agents to a few calls in each block.
+"""
 REST_FACTOR = 4
 """A rest is this many times as long as the turn before it."""
 MIN_BLOCK_REST_MS = 200

@@ -143,6 +143,34 @@ def test_a_heavy_agent_is_served_during_a_flood_of_cheap_calls():
     assert len(leader.mempool)
 
 
+@pytest.mark.parametrize(("capacity", "blocks"), [(20, 1), (1, 2)])
+def test_a_turn_that_could_fill_every_block_leaves_room_for_a_light_agent(capacity, blocks):
+    leader = Leader({"ada": CHEAP, "busy": FULL})
+    leader.mempool.block_interval_ms = 2000  # each rest is over before the next block
+    leader.send("ada")
+    leader.send("busy", 250)
+    leader.run_until(1)
+    leader.mempool.batch_limits = BatchLimits(max_actions=capacity)
+    leader.send("ada", 100)
+    for _ in range(3):
+        before = {name: len(leader.latencies[name]) for name in leader.work}
+        for _ in range(blocks):
+            leader.now_ms += leader.mempool.block_interval_ms
+            leader.run_until(leader.now_ms + 1)
+        assert all(len(leader.latencies[name]) > count for name, count in before.items())
+
+
+@pytest.mark.parametrize(("agents", "calls"), [(5, 10), (10, 10), (80, 80)])
+def test_the_turn_of_a_crowd_grows_with_its_size(agents, calls):
+    names = [f"citizen-{number}" for number in range(agents)]
+    leader = Leader({"ada": CHEAP, **dict.fromkeys(names, FULL // 5)})
+    leader.mempool.batch_limits = BatchLimits(max_actions=25 * agents)
+    for name in ["ada", *names * 30]:
+        leader.send(name)
+    leader.run_until(1)
+    assert len(leader.mempool.take_batch(leader.now_ms + MAX_REST_MS)) == calls
+
+
 @pytest.mark.parametrize(("idle_ms", "is_heavy"), [(3000, True), (30_000, False)])
 def test_a_debt_outlasts_a_short_pause_and_a_cheap_call(idle_ms, is_heavy):
     shares = WorkShares()
