@@ -141,7 +141,8 @@ class ActionSender:
                 try:
                     await retries.wait(attempt.url, failure)
                 except AgentWorldError as error:
-                    place.failure = (attempt.url, error) if error.retryable else None
+                    is_temporary = error.retryable or transport.awaits_renewal(error)
+                    place.failure = (attempt.url, error) if is_temporary else None
                     raise
             else:
                 transport.note_success()

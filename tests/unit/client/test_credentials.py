@@ -20,9 +20,12 @@ from agentworld_client.exactly_once import error_results, may_be_committed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.links import add_audiences, split_link
 from agentworld_client.mcp import watch
+from agentworld_client.submit import Agent
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
+from agentworld_core.messages import Actions
+from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.suggestions import format_command
 from tests.authority import Authority
 from tests.unit.client.scripted import hang_up, refusal, scripted
@@ -309,6 +312,43 @@ async def test_a_running_client_waits_for_the_late_renewal_of_an_expired_token(t
         await client.status()
         await client.status()
     assert gateway.authorizations[-1] == f"Bearer {NEW}"
+
+
+def three_actions():
+    ada = Agent(Ed25519Signer(bytes(32)), world_id="aurora", actor_id="ada")
+    return [ada.act("job.run", {}) for _ in range(3)]
+
+
+async def test_concurrent_actions_wait_together_for_a_late_renewal(tmp_path):
+    (path := tmp_path / "token").write_text(signed(exp=1))
+    actions = three_actions()
+    receipts = [{"action_id": action.action_id, "status": "committed", "ok": True} for action in actions]
+
+    async def renew(_):
+        path.write_text(NEW)
+        return rejected()
+
+    async def accept(request):
+        assert await request.read() == encode(Actions(tuple(actions)))
+        return web.json_response({"results": receipts})
+
+    async with (
+        scripted(OK, rejected(), renew, accept) as gateway,
+        GatewayClient(gateway.url, token_file=path) as client,
+    ):
+        await client.status()
+        assert await asyncio.gather(*(commit(client, action) for action in actions)) == receipts
+    assert gateway.authorizations[-1] == f"Bearer {NEW}"
+
+
+async def test_concurrent_actions_give_up_together_if_a_token_is_not_renewed(tmp_path):
+    (path := tmp_path / "token").write_text(signed(exp=1))
+    script = (OK, rejected(), rejected(), rejected())
+    async with scripted(*script) as gateway, GatewayClient(gateway.url, token_file=path, patience=0) as client:
+        await client.status()
+        errors = await asyncio.gather(*(commit(client, action) for action in three_actions()), return_exceptions=True)
+    assert [error.code for error in errors] == ["unauthenticated"] * 3
+    assert len(gateway.authorizations) == 2  # with a request of its own, each action would start a new wait
 
 
 @pytest.mark.parametrize(("source", "last_error"), [("token_file", "unauthorized"), ("token", "unauthenticated")])
