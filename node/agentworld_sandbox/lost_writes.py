@@ -110,7 +110,7 @@ class _Rule:
             if self._is_buffer(writes, reads, is_awaited=variable in only_read):
                 continue
             for write in writes:
-                if not self._fills_cache(write, reads):
+                if not self._fills_cache(write, reads) or self._keeps_record(write, writes):
                     yield (
                         write.node,
                         (
@@ -230,6 +230,11 @@ class _Rule:
         nodes, outer = walk_body(scopes.function_of(write.node)), set(scopes.ancestors(write.node))
         if write.operation == "=" and any(isinstance(node, ast.Try) and _contains(node, reads) for node in nodes):
             return True
+        if write.operation == "append" and any(
+            isinstance(loop, ast.For) and ast.unparse(loop.iter).startswith(f"range(len({ast.unparse(write.target)}),")
+            for loop in outer
+        ):
+            return True
         for guard in nodes:
             if not isinstance(guard, ast.If | ast.While):
                 continue
@@ -250,6 +255,74 @@ class _Rule:
             if (guard in outer and (is_empty or is_evicted)) or (is_hit and guard.test in reads):
                 return True
         return False
+
+    def _keeps_record(self, write: _Write, writes: list[_Write]) -> bool:
+        """Return whether a write in the form of a cache stores a fact that a later call could not compute again."""
+        scopes = self._scopes
+        key, value = None, None
+        match write.node:
+            case ast.Subscript() | ast.Attribute() if write.operation == "=":
+                key, value = getattr(write.node, "slice", None), scopes.value_of(write.node)
+            case ast.Call(args=[*keys, last]) if write.operation in ("setdefault", "append", "add"):
+                key, value = next(iter(keys), None), last
+        is_in_loop = any(isinstance(outer, ast.For | ast.While) for outer in scopes.ancestors(write.node))
+        if value is None or is_in_loop:  # a later round of the loop may need the entry
+            return False
+        if self._is_tally([other for other in writes if ast.unparse(other.node) == ast.unparse(write.node)]):
+            return True
+        if isinstance(value, ast.Constant):
+            return self._marks_first_time(write)
+        if scopes.function_of(write.node) is not self._rule:
+            return False
+        is_numbered = f"len({ast.unparse(write.target)})" in ast.unparse(value)
+        return is_numbered or not self._find_action_fields(value) <= self._find_action_fields(key)
+
+    def _is_tally(self, writes: list[_Write]) -> bool:
+        """Return whether one of the writes to an entry builds on a value that the same block has not assigned."""
+        scopes = self._scopes
+        for write in writes:
+            entry, value = write.node, scopes.value_of(write.node)
+            if not isinstance(entry, ast.Subscript) or not isinstance(value, ast.BinOp):
+                continue
+            lookup = f"{ast.unparse(entry.value)}.get({ast.unparse(entry.slice)},"
+            earlier = [scopes.parents[other.node] for other in writes if other.node.lineno < entry.lineno]
+            outer = {node for node in scopes.ancestors(entry) if isinstance(node, ast.stmt | ast.ExceptHandler)}
+            blocks = [getattr(node, field, []) for node in outer for field in ("body", "orelse")]
+            is_assigned = any(outer.intersection(block) and set(earlier).intersection(block) for block in blocks)
+            if not is_assigned and ast.unparse(value).startswith((ast.unparse(entry), lookup)):
+                return True
+        return False
+
+    def _marks_first_time(self, write: _Write) -> bool:
+        """Return whether a constant entry decides about an effect or an answer, which a cache never does."""
+        if guards := self._find_conditions(write.node):
+            effects = [other.node for other in self._all_writes if self._is_stored(other.target)]
+            effects += [node for node in self._nodes if _last_name(node) == "emit"]
+            return _contains(guards[0], effects)
+        nodes = walk_body(self._scopes.function_of(write.node))
+        answers = {ast.unparse(node) for node in nodes if isinstance(node, ast.Return)}
+        return answers == {"return True", "return False"}
+
+    def _find_action_fields(self, node: ast.AST | None) -> set[ast.AST | str]:
+        """Return the attributes and the parameters through which an expression depends on the rule's action."""
+        scopes, fields, seen = self._scopes, set[ast.AST | str](), set[ast.AST]()
+        parts = list(ast.walk(node)) if node else []
+        for part in parts:
+            variable = scopes.resolve(part)
+            if variable is None or variable.scope is not self._rule:
+                continue
+            for binding in scopes.bindings[variable]:
+                if not isinstance(binding, ast.arg):
+                    source = scopes.value_of(binding) or scopes.value_of(scopes.parents[binding])
+                    parts += ast.walk(source) if source and binding not in seen else ()
+                    seen.add(binding)
+                elif binding is not self._state:
+                    name = getattr(scopes.parents[part], "attr", "")
+                    if name in ("actor", "payload", "time_ms"):
+                        fields.add(name)
+                    elif binding.arg not in ("action", "event"):
+                        fields.add(binding)
+        return fields
 
     def _is_stored(self, node: ast.AST | None, steps: int = 0) -> bool:
         """Return whether an expression is certainly the state or a table, or a part of one."""

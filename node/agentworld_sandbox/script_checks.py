@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from agentworld_client.build_warnings import BuildWarning, limit_warnings
@@ -17,10 +18,12 @@ def find_warnings(
 ) -> tuple[BuildWarning, ...]:
     """Return the warnings for a script, given the results of ``scripts.collect_files`` and ``scripts.run``."""
     trees = {name: parse_adapted(text) for _, name, text in files if name[0] != "<"}
-    return limit_warnings(
-        [
-            *check_migrations(module_id, files[0][1], kinds, call),
-            *check_subscriptions(trees, kinds["action_kinds"], kinds["event_kinds"]),
-            *find_lost_writes(trees),
-        ]
-    )
+    found: list[BuildWarning] = []
+    for check in (
+        check_migrations(module_id, files[0][1], kinds, call),
+        check_subscriptions(trees, kinds["action_kinds"], kinds["event_kinds"]),
+        find_lost_writes(trees),
+    ):
+        with suppress(RecursionError):  # a sum of hundreds of terms is too deep to check, but must still build
+            found.extend(check)
+    return limit_warnings(found)

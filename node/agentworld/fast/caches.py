@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import marshal
 from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -16,6 +17,8 @@ import agentworld
 from agentworld.fast.memory import SCALARS, Memory
 
 _Function = Callable[..., Any]
+_PLAIN = frozenset({int, str, bytes, type(None)})
+"""The types whose values are the same if they are equal, unlike ``(1, 2)`` and ``(1.0, 2)``, or 0.0 and -0.0."""
 _PURE_API = ("sha256", "refuse", "Refused")  # a call that raises leaves no entry
 _IMPURE_IDS = {
     id(vars(agentworld)[name]) for name in agentworld.__all__ if name not in _PURE_API and name in vars(agentworld)
@@ -98,39 +101,73 @@ class Caches:
                 inputs += memory.walk(map(value.__globals__.get, names))
         return inputs[1:] or [None]
 
-    def _keep_results(self, name: str, function: Any, inputs: list[Any]) -> None:
+    def _keep_results(self, name: str, function: Any, inputs: list[Any]) -> None:  # noqa: C901 - closures are fast
         memory, is_lending = self._memory, False
         compute = function.__wrapped__ if function in self._sizes else function
         may_change = functools.cache(functools.partial(memory.uses.may_change_result, name))
+        current: dict[Any, Any] = {}
 
-        def add_entry(*args: Any, **kwargs: Any) -> Any:
+        def call_carefully(*args: Any, **kwargs: Any) -> Any:
+            """Share a result between equal arguments within a call, but only between the same ones across calls."""
+            key = (args, *kwargs.items())
+            if key not in current:
+                values = (*args, *kwargs.values())
+                if _PLAIN.issuperset(map(type, values)):
+                    result = cached(*args, **kwargs)
+                else:
+                    result = spelled(_spell(values), *args, **kwargs)
+                if not current:
+                    memory.pending.append(current.clear)
+                current[key] = memory.lend(result) if is_lending else result
+            return current[key]
+
+        def add_plain_entry(*args: Any, **kwargs: Any) -> Any:
+            if _PLAIN.issuperset(map(type, (*args, *kwargs.values()))):
+                return check(compute(*args, **kwargs), cached)
+            self._replace(cached, call_carefully)
+            memory.pending.append(cached.cache_clear)
+            return call_carefully(*args, **kwargs)
+
+        def add_spelled_entry(spelling: object, /, *args: Any, **kwargs: Any) -> Any:
+            if spelling is None:
+                memory.pending.append(spelled.cache_clear)
+            return check(compute(*args, **kwargs), spelled)
+
+        def check(result: Any, cache: Any) -> Any:
             nonlocal is_lending
-            result = compute(*args, **kwargs)
-            if not _consists_of((*args, *kwargs.values()), (tuple, frozenset)):
-                memory.pending.append(cached.cache_clear)
-            elif type(result) is list and _consists_of(tuple(result), (tuple,)) and not may_change(0):
+            if type(result) is list and _consists_of(tuple(result), (tuple,)) and not may_change(0):
                 pass  # this is the usual mutable result, and the general test takes longer than most functions
             elif not _consists_of(result, (tuple, frozenset, list, dict, set)):
-                memory.pending.append(cached.cache_clear)
+                memory.pending.append(cache.cache_clear)
             elif type(result) not in SCALARS and memory.select(result, may_change):
                 memory.lend(result)
                 if not is_lending:
                     is_lending = True
-                    self._replace(cached, lambda *args, **kwargs: memory.lend(cached(*args, **kwargs)))
+                    self._replace(cached, call_carefully)
                     memory.repeat(self._dependents.get(id(function), []))  # they may read a changed result
             return result
 
         # CPython tells a single argument 1 from 1.0 without ``typed``, which would slow down every hit.
         is_typed = not isinstance(compute, FunctionType) or compute.__code__.co_argcount != 1
-        cached = functools.lru_cache(self._sizes.get(function), typed=is_typed)(functools.wraps(compute)(add_entry))
+        size = self._sizes.get(function)
+        cached = functools.lru_cache(size, typed=is_typed)(functools.wraps(compute)(add_plain_entry))
+        spelled = functools.lru_cache(size)(add_spelled_entry)
         for value in inputs:
             if isinstance(value, FunctionType):
-                self._dependents.setdefault(id(value), []).append(cached.cache_clear)
+                self._dependents.setdefault(id(value), []).extend([cached.cache_clear, spelled.cache_clear])
         self._replace(function, cached)
 
     def _replace(self, old: _Function, new: _Function) -> None:
         for namespace in self._memory.namespaces.values():
             namespace.update({name: new for name, value in namespace.items() if value is old})
+
+
+def _spell(values: tuple[Any, ...]) -> bytes | str | None:
+    """Return a key that tells equal values of different types apart, or None if the values may change."""
+    try:
+        return marshal.dumps(values, 2)  # later versions depend on the identity of the objects
+    except ValueError:  # a named tuple, or another object
+        return repr(values) if _consists_of(values, (tuple, frozenset)) else None
 
 
 def _consists_of(value: Any, containers: tuple[type, ...], depth: int = 0) -> bool:
@@ -169,13 +206,15 @@ def _find_memo(function: ast.FunctionDef) -> str | None:
     text = "\n".join(map(ast.unparse, body))
     operand = f"({key})" if "," in key else key
     for store in (node for node in nodes if isinstance(node, ast.Assign)):
-        target, result = store.targets[-1], ast.unparse(body[-1]).removeprefix("return ")
-        if not isinstance(target, ast.Subscript) or ast.unparse(target.slice) != operand:
+        target = next((node for node in store.targets if isinstance(node, ast.Subscript)), None)
+        result = ast.unparse(body[-1]).removeprefix("return ")
+        if target is None or ast.unparse(target.slice) != operand:
             continue
         memo, entry = ast.unparse(target.value), ast.unparse(target)
         ending = f"{ast.unparse(store)}\nreturn {result}"
         is_stored = result in map(ast.unparse, [*store.targets, store.value])
         guards = [f"if {operand} in {memo}:\n    return {entry}\n"]
+        guards += [f"{result} = {memo}.get({operand})\nif {result} is not None:\n    return {result}\n"]
         if isinstance(last := body[-2:][0], ast.If) and last.body[-1] is store:
             guards = [f"{result} = {memo}.get({operand})\nif {result} is None:\n"]
             guards += [f"if {operand} not in {memo}:\n"] if result == entry else []

@@ -24,6 +24,8 @@ _DEPTH_CHANGES = {
     "dict": (-1, 0),
 }
 """For each function that only reads a container, how much deeper the items are in its result."""
+_READERS = frozenset({"bisect", "bisect_left", "bisect_right", "choice", "choices", "sample"})
+"""Functions of modules that neither change nor return a container, although they may pass on its items."""
 _METHOD_DEPTH_CHANGES = {"get": -1, "copy": 0, "keys": 0, "values": 0, "items": 1}
 _CONTAINER_METHODS = {name for kind in (list, set, deque, bytearray, Counter, OrderedDict) for name in dir(kind)}
 _HARMLESS_DECORATORS = ("cache", "lru_cache", "on", "on_event", "every_beat", "view")
@@ -193,7 +195,7 @@ class Uses:
                     return [(use, depth) for use in self._find_local_uses(parameter.arg, helper.body[0])]
         if self._bindings[name]:
             raise _Escapes
-        if name in _CONSUMERS:
+        if name in _CONSUMERS or (not depth and self._is_reader(call.func)):
             return []
         if name not in _DEPTH_CHANGES or (name in ("min", "max", "sum") and len(call.args) > 1):
             raise _Escapes
@@ -205,6 +207,10 @@ class Uses:
                 raise _Escapes
             flow += [(use, depth - 1) for use in self._find_local_uses(key.args.args[0].arg, key)]
         return flow
+
+    def _is_reader(self, function: ast.expr) -> bool:
+        module, _, name = ast.unparse(function).rpartition(".")
+        return module in ("", "agentworld", "bisect", "random") and name in _READERS and not self._bindings[name]
 
     def _bind(self, target: ast.expr, depth: int) -> _Flow:
         if depth < 0:

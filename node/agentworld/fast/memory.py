@@ -32,6 +32,8 @@ _WRAPPED: dict[type, tuple[str, ...]] = {
 }
 _FEW_OBJECTS = 16
 _MAX_DEPTH = 16
+_MANY_ITEMS = 5000
+_ITEMS_PER_OBJECT = 20  # restoring an empty object takes about as long as restoring this many items
 
 
 class Memory:
@@ -43,6 +45,8 @@ class Memory:
         """The steps that ``reset`` will take. The list is never replaced, so that a loop can test it cheaply."""
         self.changeable: dict[int, Any] = {}
         """The objects that rules may change, by id."""
+        self.costly: list[tuple[str, str]] = []
+        """The module and the name of each variable that takes much longer to restore than a usual rule runs."""
         self._permanent: list[Undo] = []
 
     def record(self, rules: Iterable[Any]) -> bool:
@@ -64,6 +68,8 @@ class Memory:
                     tables.append((namespace, name, objects))
                 else:
                     self._mark(objects)
+                    if _count_items(objects) > _MANY_ITEMS:
+                        self.costly.append((namespace["__name__"], name))
         lending = [table for table in tables if id(table[0][table[1]]) not in self.changeable]
         self._mark(
             item for namespace, name, objects in tables if id(namespace[name]) in self.changeable for item in objects
@@ -212,6 +218,10 @@ class Memory:
             elif self._has_attributes(value) or (self.is_own(value) and not isinstance(value, FunctionType)):
                 steps.append(_save_attributes(value))
         return steps
+
+
+def _count_items(objects: list[Any]) -> int:
+    return _ITEMS_PER_OBJECT * len(objects) + sum(len(item) for item in objects if isinstance(item, _CONTAINERS))
 
 
 def _truncate(items: dict[Any, Any], size: int) -> None:

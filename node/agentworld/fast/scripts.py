@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import bdb
 import functools
+import logging
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -46,6 +47,8 @@ class ResidentScript(WorldScript):
         self.is_resident = not self._imports_in_functions() and self.memory.record(_list_rules(self.script))
         if self.is_resident:
             self._caches.keep_pure_results()
+            for module, name in self.memory.costly:
+                _report_costly(module, name)
         self.script.module_id = module_id
         for namespace in self._namespaces.values():
             for table in namespace.values():
@@ -88,6 +91,17 @@ class ResidentScript(WorldScript):
 def _find_uses(*sources: bytes) -> Uses:
     with alone:
         return Uses([ast.parse(source) for source in sources])
+
+
+@functools.lru_cache(maxsize=256)
+def _report_costly(module: str, name: str) -> None:
+    """Log once that a variable costs time. A Python warning could fail the tests of a script that is correct."""
+    logging.getLogger(__name__).warning(
+        "%s.py: %s slows down this fast world, because a rule might change it, so it is restored before every call; "
+        "build it from tuples, read it only by key, or replace it with a function that has @functools.cache",
+        module,
+        name,
+    )
 
 
 def _list_rules(script: Script) -> list[Any]:

@@ -72,6 +72,13 @@ CASES = {
     "cached result": "@functools.cache\ndef f$():\n return [1, 2, 3]\n--\nshuffle(f$())\nreturn f$()",
     "cached defaultdict": "@functools.cache\ndef f$():\n return defaultdict(int)\n--\nreturn [f$()[n], len(f$())]",
     "cached type": "@functools.cache\ndef f$(x, y):\n return str(x)\n--\nreturn f$(1 if n % 2 else 1.0, 0)",
+    "cached tuple": "@functools.cache\ndef f$(p):\n return str(p)\n--\nreturn f$((1 if n % 2 else 1.0, 2))",
+    "cached bool": "@functools.cache\ndef f$(p):\n return str(p)\n--\nreturn f$(True if n % 2 else 1.0)",
+    "cached zero": "@functools.cache\ndef f$(x):\n return str(x)\n--\nreturn f$(x=0.0 * (1 - n))",
+    "equal tuples": "@functools.cache\ndef f$(p):\n return [str(p)]\n--\nf$((n, 2)).append(n)\nreturn f$((1.0, 2))",
+    "memo of a tuple": (
+        "a$ = {}\ndef f$(k):\n if k not in a$:\n  a$[k] = str(k)\n return a$[k]\n--\nreturn f$((1 if n else 1.0, 2))"
+    ),
     "cached property": (
         "class C$:\n @functools.cached_property\n def x(self):\n  return chance(99)\na$ = C$()\n--\nreturn a$.x"
     ),

@@ -260,7 +260,25 @@ def test_a_pure_function_runs_once_for_all_calls(tmp_path, capsys):
         "a$ = {}\ndef f$(k):\n if k not in a$:\n  print($)\n  a$[k] = k\n return a$[k]",
         "a$ = {}\ndef f$(k):\n if k in a$:\n  return a$[k]\n print($)\n a$[k] = k\n return k",
         "a$ = {}\ndef f$(k):\n v = a$.get(k)\n if v is None:\n  print($)\n  v = a$[k] = k\n return v",
+        "a$ = {}\ndef f$(k):\n v = a$.get(k)\n if v is not None:\n  return v\n print($)\n a$[k] = v = k\n return v",
+        "@functools.cache\ndef g$(p):\n print($)\n return p\ndef f$(k):\n return g$((k, 0.5))",
     ]
     world = World(write_cases(tmp_path, [f"{text}\n--\nreturn f$(n)" for text in functions]), strict=True, fast=True)
-    world.step([world.agent("ada").action(f"case.n{number}", n=1) for number in [0, 1, 2, 3] * 2])
-    assert capsys.readouterr().out.split() == ["0", "1", "2", "3"]
+    world.step([world.agent("ada").action(f"case.n{number}", n=1) for number in [*range(6)] * 2])
+    assert capsys.readouterr().out.split() == [*"012345"]
+
+
+@pytest.mark.slow
+def test_a_large_table_is_named_if_each_call_must_restore_it(tmp_path, caplog):
+    uses = ["a$[n]", "bisect.bisect(a$, n)", "(lambda items: items[n])(a$)"]
+    World(write_cases(tmp_path, [f"import bisect\na$ = [1] * 6000\n--\nreturn {use}" for use in uses]), fast=True)
+    [message] = caplog.messages
+    assert message.startswith("case.py: a2 slows down this fast world")
+
+
+@pytest.mark.slow
+def test_an_expression_that_is_too_deep_for_the_checks_still_runs(tmp_path):
+    total = "+".join(["k"] * 350)
+    case = f"a = {{}}\ndef f(k):\n if k not in a and {total}:\n  a[k] = k\n return a[k]\n--\nreturn f(n)"
+    world = World(write_cases(tmp_path, [case]), strict=True)
+    assert world.step([world.agent("ada").action("case.n0", n=1)])[0].ok

@@ -24,6 +24,37 @@ MORE_CASES = {
     "table as default": "def f(t=gold):\n t['a'] += 1\n--\nf()",
     "table from a factory": "def f(name):\n return rows(name)\nt = f('t')\n--\nt[me] += 1",
     "tables from map": "a, b = map(rows, 'ab')\n--\na[me] += 1",
+    "first visit": "a = {}\n--\nif me not in a:\n a[me] = action.time_ms  # lost\nreturn a[me]",
+    "welcome gift": (
+        "a = {}\n--\nif action.actor not in a:\n a[action.actor] = True  # lost\n gold[me] = 1\nreturn len(a)"
+    ),
+    "first visit in a helper": (
+        "a = {}\ndef f(k):\n if k in a:\n  return False\n a[k] = 1  # lost\n return True\n--\nreturn [f(me), len(a)]"
+    ),
+    "tally with a test": "a = {}\n--\nif me in a:\n a[me] = a[me] + 1  # lost\nelse:\n a[me] = 1  # lost\nreturn a[me]",
+    "tally with try": (
+        "a = {}\n--\ntry:\n a[me] = a[me] + 1  # lost\nexcept KeyError:\n a[me] = 1  # lost\nreturn a[me]"
+    ),
+    "cooldown": (
+        "a = {}\n--\nlast = a.get(me)\nif last is None or action.time_ms - last > 5:\n"
+        " a[me] = action.time_ms  # lost\n gold[me] = 1"
+    ),
+    "rate limit": (
+        "a = {}\ndef f(k):\n if a.get(k, 0) > 2:\n  return False\n a[k] = a.get(k, 0) + 1  # lost\n return True"
+        "\n--\nreturn f(me)"
+    ),
+    "flag": "a = {'open': False}\n--\nif not a['open']:\n a['open'] = True  # lost\n gold[me] = 1",
+    "owner": "a = {'o': None}\n--\nif a['o'] is None:\n a['o'] = me  # lost\nreturn a['o']",
+    "claim": "a = {}\n--\nreturn a.setdefault(n, me)  # lost",
+    "numbering": "a = {}\n--\nif me not in a:\n a[me] = len(a)  # lost\nreturn a[me]",
+    "memo in a rule": "a = {}\n--\nif me not in a:\n a[me] = me.upper()\nreturn a[me]",
+    "growing table": (
+        "a = [1]\ndef f(k):\n for i in range(len(a), k + 1):\n  a.append(a[-1] * i)\n return a[k]\n--\nreturn f(n)"
+    ),
+    "memo with try": (
+        "a = {}\ndef f(k):\n try:\n  return a[k]\n except KeyError:\n  v = a[k] = k * 2\n  return v\n--\nreturn f(n)"
+    ),
+    "summed memo": "a = {}\n--\nif n not in a:\n a[n] = 0\n for i in range(n):\n  a[n] = a[n] + i\nreturn a[n]",
     "local closure": "\n--\nc = 0\ndef f():\n nonlocal c\n c += 1\nf()\nreturn c",
 }
 
