@@ -41,7 +41,10 @@ class Caches:
         self._is_top_level = False
         pure = []
         for definition in self._memory.uses.functions:
-            memo = _find_memo(definition)
+            try:
+                memo = _find_memo(definition)
+            except RecursionError:  # a sum of hundreds of terms is too deep to compare with the usual forms
+                memo = None
             if memo and not set(self._memory.uses.of(memo)) <= set(ast.walk(definition)):
                 memo = None
             for namespace in self._memory.namespaces.values():

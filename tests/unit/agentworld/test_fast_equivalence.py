@@ -280,5 +280,5 @@ def test_a_large_table_is_named_if_each_call_must_restore_it(tmp_path, caplog):
 def test_an_expression_that_is_too_deep_for_the_checks_still_runs(tmp_path):
     total = "+".join(["k"] * 350)
     case = f"a = {{}}\ndef f(k):\n if k not in a and {total}:\n  a[k] = k\n return a[k]\n--\nreturn f(n)"
-    world = World(write_cases(tmp_path, [case]), strict=True)
+    world = World(write_cases(tmp_path, [case]), strict=True, fast=True)
     assert world.step([world.agent("ada").action("case.n0", n=1)])[0].ok
