@@ -43,6 +43,8 @@ MIN_BLOCK_REST_MS = 200
 """With a shorter rest between blocks, the action of a light agent would often wait for the default block interval."""
 MAX_REST_MS = 1000
 """Well below the propose timeout, because a validator that has restarted or runs an older release knows of no rest."""
+CROWD = 8
+"""With more heavy agents, the rest shrinks in proportion. One visitor must not slow down a whole busy simulation."""
 MAX_AGENTS = 4096
 
 
@@ -112,7 +114,8 @@ class WorkShares:
         # A rest is never extended, or a stream of agents that are just becoming heavy could starve the others.
         if heavy_work and now_ms >= self.rest_until_ms:
             rest_ms = REST_FACTOR * took_ms * heavy_work // sum(work for _, work in calls)
-            self.rest_until_ms = now_ms + min(max(rest_ms, self._min_rest_ms), MAX_REST_MS)
+            rest_ms = min(max(rest_ms, self._min_rest_ms), MAX_REST_MS)
+            self.rest_until_ms = now_ms + rest_ms * CROWD // max(CROWD, len(self.queue))
 
     def active_agents(self, now_ms: int) -> Iterator[str]:
         """Yield the agents that were served in the last ``ACTIVE_MS``, the latest first."""

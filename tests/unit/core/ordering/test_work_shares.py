@@ -171,6 +171,13 @@ def test_the_turn_of_a_crowd_grows_with_its_size(agents, calls):
     assert len(leader.mempool.take_batch(leader.now_ms + MAX_REST_MS)) == calls
 
 
+@pytest.mark.parametrize(("agents", "rest_ms"), [(1, 400), (8, 400), (16, 200), (200, 16)])
+def test_the_rest_of_a_crowd_shrinks_with_its_size(agents, rest_ms):
+    shares, names = WorkShares(min_rest_ms=200), [f"citizen-{number}" for number in range(agents)]
+    shares.charge([(name, 3 * FULL) for name in names], 0, took_ms=100, waiting=names)
+    assert shares.rest_until_ms == rest_ms
+
+
 @pytest.mark.parametrize(("idle_ms", "is_heavy"), [(3000, True), (30_000, False)])
 def test_a_debt_outlasts_a_short_pause_and_a_cheap_call(idle_ms, is_heavy):
     shares = WorkShares()
