@@ -28,9 +28,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering.deferred import GossipedAction
-from agentworld_core.ordering.mempool import (
-    agent_source,
-)
+from agentworld_core.ordering.mempool import agent_source
 from agentworld_core.ordering.origins import (
     AGENT_FLAG,
     BACKLOG_NOTICE,
