@@ -34,7 +34,6 @@ from agentworld_node.cli.accounts import (
     Issuer,
     Names,
     NamesFile,
-    WorldName,
     convert_accounts,
     read_names,
     select_id_claims,
@@ -85,6 +84,7 @@ plugin = typer.Typer(
 Name = Annotated[
     str | None, typer.Argument(metavar="WORLD", help="The name of the World. Optional if the namespace has only one.")
 ]
+RequiredName = Annotated[str, typer.Argument(metavar="WORLD", help="The name of the World.")]
 Namespace = Annotated[
     str,
     typer.Option("--namespace", "-n", help="The World's namespace. Default: the namespace of the kubeconfig context."),
@@ -144,7 +144,7 @@ def _require_pod(
 
 @command(plugin)
 def run(
-    world: Annotated[str, typer.Argument(metavar="WORLD", help="The name of the World.")],
+    world: RequiredName,
     words: Annotated[
         list[str], typer.Argument(metavar="COMMAND...", help="An `agentworld` command and its options, after `--`.")
     ],
@@ -257,9 +257,9 @@ def _reach_node(kubectl: Kubectl, world: dict[str, Any]) -> Iterator[Endpoint]:
 
 @command(plugin)
 def accounts(
+    world: RequiredName,
     names: Names = None,
     file: NamesFile = None,
-    world: WorldName = None,
     issuer: Issuer = "",
     namespace: Namespace = "",
     context: Context = "",
@@ -270,16 +270,11 @@ def accounts(
     found.
 
     Examples:
-        kubectl agentworld accounts --world aurora ada@example.com
+        kubectl agentworld accounts aurora ada@example.com
     """
     wanted = read_names(names, file)
     kubectl = Kubectl(namespace=namespace, context=context)
-    try:
-        resource = kubectl.world(world)
-    except AgentWorldError as error:
-        if error.field == "WORLD":
-            error.field = "--world"
-        raise
+    resource = kubectl.world(world)
     selector, id_claims = _node_selector(resource["metadata"]["name"]), select_id_claims(resource, issuer)
     return convert_accounts(wanted, id_claims, read_logs=lambda: read_node_logs(kubectl, selector))
 

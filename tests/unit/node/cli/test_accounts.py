@@ -46,7 +46,7 @@ def accounts(request, tmp_path, caplog, monkeypatch):
         return json.dumps({"items": pods if target == "pods" else [WORLD]})
 
     monkeypatch.setattr(Kubectl, "run", run)
-    return lambda *words: CliRunner().invoke(plugin, ["accounts", *words])
+    return lambda *words: CliRunner().invoke(plugin, ["accounts", "aurora", *words])
 
 
 def found(result):
