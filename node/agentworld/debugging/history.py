@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 
-from agentworld.debugging.block import rerun_block, rerun_target
+from agentworld.debugging.block import rerun_block
 from agentworld.debugging.local_rules import LocalRules
-from agentworld.debugging.observing import Observer
 from agentworld.debugging.results import Rerun
 from agentworld_client.audit.history import Step, chain_at, walk
 from agentworld_client.source import WorldSource
@@ -14,21 +13,6 @@ from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.messages import Genesis
 
 Progress = Callable[[int, int], None]
-
-
-async def rerun_one(
-    source: WorldSource,
-    genesis: Genesis,
-    target: str | int,
-    rules: LocalRules,
-    *,
-    interactive: bool = False,
-    on_error: Callable[[BaseException], object] | None = None,
-    progress: Progress = lambda _done, _goal: None,
-) -> Rerun:
-    """Run an action, given by its id, or the beat of a height again. ``Observer`` describes the options."""
-    step = await find_step(source, genesis, target, progress=progress)
-    return rerun_target(step, rules, target=target, observer=Observer(interactive=interactive, on_error=on_error))
 
 
 async def find_step(

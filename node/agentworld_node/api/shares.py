@@ -54,34 +54,28 @@ def initial_share(share: Share) -> Share:
     """Return the share in which a client's requests start. Only an agent has a separate one."""
     if not share.is_agent:
         return share
-    name, description = f"unproven {share.name}", f"a client without a new signature of {share.description}"
+    description = f"a client without a new signature of {share.description}"
+    return _agent_share(f"unproven {share.name}", description, is_unproven=True)
+
+
+def _agent_share(name: str, description: str, *, is_unproven: bool = False) -> Share:
     return Share(
         name=name,
         memory_owner=name,
         rate_name=name,
         description=description,
         rate_description=description,
-        group=share.group,
+        group="agents",
         is_agent=True,
         is_player=True,
-        is_unproven=True,
+        is_unproven=is_unproven,
     )
 
 
 def share_of(client: Client | None, address: str, *, guest_address: str = "") -> Share:
     """Return the share of a client at an address. ``guest_address`` is the value of GUEST_HEADER, if there is one."""
     if client is not None and client.agent_id:
-        name, description = agent_source(client.agent_id), f"the agent {client.agent_id}"
-        return Share(
-            name=name,
-            memory_owner=name,
-            rate_name=name,
-            description=description,
-            rate_description=description,
-            group="agents",
-            is_agent=True,
-            is_player=True,
-        )
+        return _agent_share(agent_source(client.agent_id), f"the agent {client.agent_id}")
     token_name = "" if client is None else client.token_name
     is_player = client is not None and client.role in (Role.PLAYER, Role.VIEW)
     is_guest = bool(guest_address) and address == GUEST_SOURCE_ADDRESS

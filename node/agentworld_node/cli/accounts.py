@@ -29,9 +29,6 @@ Names = Annotated[
 NamesFile = Annotated[
     Path | None, typer.Option("--file", "-f", help="A file with one account or ID on each line, or - for stdin.")
 ]
-WorldName = Annotated[
-    str | None, typer.Option("--world", metavar="NAME", help="The name of the world. Optional if there is only one.")
-]
 Issuer = Annotated[
     str, typer.Option("--issuer", metavar="URL", help="The issuer of the accounts. Default: each issuer of the world.")
 ]

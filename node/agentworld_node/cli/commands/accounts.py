@@ -14,7 +14,6 @@ from agentworld_node.cli.accounts import (
     Issuer,
     Names,
     NamesFile,
-    WorldName,
     convert_accounts,
     parse_issuer,
     read_names,
@@ -31,6 +30,9 @@ from agentworld_node.cli.local_worlds import (
 from agentworld_node.cli.options import Data
 from agentworld_node.supervisor.world_dir import WorldDir
 
+WorldName = Annotated[
+    str | None, typer.Option("--world", metavar="NAME", help="The name of the world. Optional if there is only one.")
+]
 _CLAIM_HELP = "Convert accounts without a world: the claim that identifies a player, such as sub. Needs --issuer."
 _WORLD_REMEDY = "choose one of `agentworld list`. Without a world, give --issuer URL and --id-claim sub"
 
