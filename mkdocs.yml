@@ -102,6 +102,7 @@ nav:
       - reference/error-codes.md
       - reference/modules.md
       - reference/limits.md
+      - reference/input-data.md
       - reference/protocol-versions.md
       - reference/consensus-protocol.md
       - reference/wire-format.md

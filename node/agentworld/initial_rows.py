@@ -12,8 +12,8 @@ from typing import Any
 
 from agentworld import MIGRATIONS_TABLE
 from agentworld.migrations import PROGRESS_KEY, SKIPPED_KEY
+from agentworld.table_input import read_table
 from agentworld.values import encode_row
-from agentworld_client.util.numpy_values import to_builtin
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_id
@@ -88,43 +88,26 @@ def check_row_counts(tree: Tree, modules: Iterable[ModuleManifest]) -> None:
 
 
 def _encode_table(content: Any, field: str, *, max_key_bytes: int) -> dict[str, bytes]:
-    if hasattr(content, "iterrows"):  # the items of a DataFrame are its columns
-        records = content.to_dict("records") or [{}] * len(content)  # without columns, it has no records
-        pairs: Iterable[tuple[Any, Any]] = zip(content.index, records, strict=True)
-    elif hasattr(content, "items"):
-        pairs = content.items()
-    else:
-        message = f"must be a dict from key to row, not a {type(content).__name__}"
-        remedy = "pass dict(pairs), or dict(enumerate(items)) to number them"
-        if hasattr(content, "adj"):  # a graph of networkx
-            remedy = 'pass graph.nodes for its attributes, or {node: {"links": list(graph[node])} for node in graph}'
-        raise InvalidField(message, field=field, remedy=remedy)
     rows: dict[str, bytes] = {}
-    for given_key, row in pairs:
-        key = to_builtin(given_key)
-        if isinstance(key, bool) or not isinstance(key, str | int):
-            remedy = 'use strings or integers, such as f"{x},{y}" for a pair'
-            raise InvalidField(
-                f"has the key {given_key!r} of type {type(given_key).__name__}", field=field, remedy=remedy
-            )
-        place, key = f"{field}[{key!r}]", str(key)
-        if key in rows:
-            raise InvalidField("occurs twice", field=place, remedy="use unique keys; 1 and '1' are the same key")
-        if len(key.encode()) > max_key_bytes:
+    for key, row, place in read_table(content, field):
+        try:
+            key_bytes, rows[key] = len(key.encode()), _encode_given_row(row, place)
+        except UnicodeError as error:
+            remedy = "read the data with the encoding in which it was written"
+            raise InvalidField("has text that is not valid Unicode", field=place, remedy=remedy) from error
+        if key_bytes > max_key_bytes:
             raise InvalidField(f"has a key of more than {max_key_bytes} bytes", field=place, remedy="use shorter keys")
-        rows[key] = _encode_given_row(row, place)
     return rows
 
 
 def _encode_given_row(row: Any, place: str) -> bytes:
-    if row is None:
-        raise InvalidField("a row cannot be None", field=place, remedy="leave it out, or use an empty dict")
     try:
-        data = encode_row("row", to_builtin(row))
-    except (TypeError, ValueError, MalformedEncoding) as error:
-        remedy = "use data that a rule can store: None for a missing number, sorted(...) of a set, str(...) of a key"
+        data = encode_row("row", row)
+    except MalformedEncoding as error:
+        remedy = "use plain numbers and valid Unicode text, such as the value of an enum's member"
         raise InvalidField(str(error), field=place, remedy=remedy) from error
     if len(data) > MAX_ROW_BYTES:
         message = f"has {len(data)} bytes, but a row has at most {MAX_ROW_BYTES}"
-        raise InvalidField(message, field=place, remedy="split it into several rows")
+        remedy = "split it into several rows; for a graph with hubs, pass graph.nodes and graph.edges as two tables"
+        raise InvalidField(message, field=place, remedy=remedy)
     return data

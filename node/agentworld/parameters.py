@@ -9,14 +9,17 @@ from __future__ import annotations
 import ast
 import json
 import math
+import numbers
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from agentworld.table_input import CONVERSION_REMEDIES
 from agentworld.values import alone
 from agentworld_client.overrides import hash_value, read_overrides, with_overrides
+from agentworld_client.util.numpy_values import fits_float, is_whole_float, library_of, unwrap
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
 from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
@@ -191,19 +194,33 @@ def _convert_value(
     """
     is_optional = fits(schema, None) if schema else type(None) in types
     readings = _find_readings(str(value), default, is_optional=is_optional) if isinstance(value, Typed) else [value]
-    for reading in readings:
-        literal = _to_literal(reading, field)
+    literals = [_to_literal(reading, field) for reading in readings]
+    for literal in (*literals, *map(_with_integers, literals)):
+        if (type(default), type(literal)) == (float, int) and not fits_float(literal):
+            remedy = "round it with float(...), or give the parameter an integer as its default"
+            raise InvalidField(f"is a float, which cannot hold {literal!r:.80} exactly", field=field, remedy=remedy)
         if (type(default), type(literal)) in ((float, int), (list, tuple), (tuple, list)):
-            literal = type(default)(literal)  # type: ignore[call-arg]
+            literal = type(default)(literal)  # type: ignore[call-arg]  # noqa: PLW2901
         is_valid = fits(schema, literal) if schema else _has_type(literal, default, types)
         if is_valid:
             return literal
     words = [_TYPE_NAMES.get(kind, "left unchanged") for kind in types or [type(default)]]
     expected = meaning(schema) if schema else " or ".join(words)
     # Text with several readings is shown as it was typed, not as the result of one guess.
-    shown = str(value) if len(readings) > 1 else repr(_to_literal(readings[0], field))
+    shown = str(value) if len(readings) > 1 else repr(literals[0])
     remedy = "to sweep an array in batch_run, pass array.tolist()" if getattr(value, "ndim", 0) else ""
+    if type(default) is int and isinstance(value, float) and value.is_integer() and not is_whole_float(value):
+        remedy = "a float of this size may have been rounded, so pass an int"
     raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field, remedy=remedy)
+
+
+def _with_integers(value: Any) -> Any:
+    """Replace whole floats with integers. A row of a data frame has 3.0 for 3 if another column has floats."""
+    if isinstance(value, list | tuple):
+        return type(value)(map(_with_integers, value))
+    if isinstance(value, dict):
+        return {key: _with_integers(item) for key, item in value.items()}
+    return int(value) if is_whole_float(value) else value
 
 
 def _has_type(value: object, default: object, types: Sequence[type]) -> bool:
@@ -247,13 +264,18 @@ def _to_literal(value: Any, field: str) -> Any:
 
     Raises InvalidField if that is impossible, as for a set, whose order changes from run to run.
     """
-    if hasattr(value, "tolist"):  # NumPy numbers and arrays
+    value = unwrap(value)
+    if hasattr(value, "tolist") and library_of(value) != "numpy":  # such as a Series or a tensor
         value = value.tolist()
     if type(value) in (list, tuple):
         return type(value)(_to_literal(item, field) for item in value)
     if isinstance(value, dict):
-        return {_to_literal(key, field): _to_literal(item, field) for key, item in value.items()}
+        converted = {_to_literal(key, field): _to_literal(item, field) for key, item in value.items()}
+        if len(converted) < len(value):
+            raise InvalidField("has two keys that become equal", field=field, remedy="give all keys the same type")
+        return converted
     if value is None or type(value) in (bool, int, str, bytes) or (type(value) is float and math.isfinite(value)):
         return value
     remedy = "use finite numbers, strings, bytes, True, False or None, or lists and dicts of them"
+    remedy = CONVERSION_REMEDIES.get(type(value).__name__, remedy) if isinstance(value, numbers.Number) else remedy
     raise InvalidField(f"cannot be {repr(value)[:80]}", field=field, remedy=remedy)

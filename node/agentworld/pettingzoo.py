@@ -13,6 +13,7 @@ from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
 from agentworld.modules import load_modules
+from agentworld.seeds import parse_seed
 from agentworld.world import World
 from agentworld_client.events import Event
 from agentworld_client.visibility import visible_receipt
@@ -132,7 +133,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         if seed is None:
             self._episode += 1
         else:
-            self._seed, self._episode = seed, 0
+            self._seed, self._episode = parse_seed(seed), 0
         self._world_seed = f"{secrets.randbits(63)}/0" if self._seed is None else f"{self._seed}/{self._episode}"
         self.world = World(self._modules, seed=self._world_seed, **self._world_options)
         self.agents, self._round = list(self.possible_agents), 0

@@ -76,6 +76,14 @@ def test_forks_and_copies_continue_with_the_rows(virus, mode):
     assert world.rows("virus", "nodes", height=0)["1"] == {"ill": False, "links": [0, 2]}
 
 
+def test_rules_run_on_a_graph(virus):
+    graph = nx.cycle_graph(9)
+    nx.set_node_attributes(graph, {node: node == 0 for node in graph}, "ill")
+    world = World(virus, strict=True, fast=True, rows={"virus.nodes": graph})
+    world.step(ms=1_000)
+    assert ill_nodes(world) == [0, 1, 8]
+
+
 def test_the_state_root_depends_on_the_data_but_not_on_its_order(virus):
     tables = ring(3), dict(reversed(ring(3).items())), ring(4)
     first, reordered, other = (World(virus, rows={"virus.nodes": table}).state_root for table in tables)
@@ -102,16 +110,14 @@ def test_the_data_of_other_libraries_is_converted(virus, table):
         ([1], "must be a dict of tables"),
         ({"nodes": {}}, "not MODULE.TABLE.*virus.nodes"),
         ({"virus.nodes": [1]}, r"rows\['virus.nodes'\].*dict\(enumerate"),
-        ({"virus.nodes": {(0, 1): 1}}, r"the key \(0, 1\) of type tuple.*use strings or integers"),
+        ({"virus.nodes": {b"x": 1}}, "the key b'x' of type bytes.*use strings"),
         ({"virus.nodes": {1: 1, "1": 2}}, r"\['1'\].*occurs twice"),
         ({"virus.nodes": pd.DataFrame({"ill": [0, 1]}, index=[5, 5])}, r"\[5\].*occurs twice"),
         ({"virus.nodes": {"x" * 200: 1}}, "use shorter keys"),
         ({"virus.nodes": {3: None}}, r"\[3\].*cannot be None"),
         ({"virus.nodes": {3: {"links": {1}}}}, r"\[3\].*links: a value of type set.*sorted"),
-        ({"virus.nodes": {3: {"weights": {1: 2}}}}, r"\[3\].*weights: .*keys of type str.*str\(\.\.\.\)"),
-        ({"virus.nodes": {3: {"weights": {(1, 2): 3}}}}, r"\[3\].*weights: .*keys of type str, not tuple"),
+        ({"virus.nodes": {3: {"weights": {1: 2, "1": 3}}}}, r"\[3\].*weights: two keys become '1'"),
         ({"virus.nodes": {3: [float("nan")]}}, r"\[3\].*0: .*None for a missing number"),
-        ({"virus.nodes": nx.path_graph(2)}, "not a Graph.*graph.nodes"),
         ({"virus.nodes": {3: json.loads("[" * 16 + "1" + "]" * 16)}}, r"\[3\].*nested 16 deep"),
         ({"virus.nodes": {3: list(range(2_000))}}, r"\[3\].*at most 4096.*split it"),
     ],

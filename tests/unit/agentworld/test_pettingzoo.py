@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import pickle
+import random
 from functools import partial
 
 import numpy as np
@@ -14,6 +15,7 @@ from pettingzoo.test import parallel_api_test, parallel_seed_test
 
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, RuleFailedWarning
+from agentworld_core.errors import InvalidField
 from tests.unit.agentworld.test_world import COUNTER
 
 
@@ -233,6 +235,11 @@ def test_no_agent_acts_first_more_often_than_the_others(race):
     assert all(20 <= first.count(name) <= 40 for name in RUNNERS)
     assert first not in (winners(env, None), winners(env, 2))
     assert first == winners(Race([race], RUNNERS[::-1]), 1)
+
+
+def test_a_generator_is_not_a_seed(race):
+    with pytest.raises(InvalidField, match="draw one"):
+        Race([race]).reset(seed=random.Random(1))
 
 
 @pytest.mark.slow

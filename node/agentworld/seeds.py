@@ -1,0 +1,59 @@
+"""Check the seeds that programs pass.
+
+Keys and random numbers follow from a seed's text, so that text must identify the seed. All generators of NumPy print
+alike, and would give the same run. The text of a set or of ``random.Random`` differs between processes, so its run
+could not be repeated.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import enum
+import numbers
+import uuid
+from pathlib import PurePath
+from typing import Any
+
+from agentworld_client.util.numpy_values import library_of
+from agentworld_core.errors import InvalidField
+
+_CONSTANT_TYPES = (
+    str | bytes | numbers.Number | range | enum.Enum | PurePath | uuid.UUID | datetime.date | datetime.timedelta | None
+)
+_REMEDIES = {
+    "integers": "draw one, as in seed=generator.integers(2**63)",
+    "getrandbits": "draw one, as in seed=generator.getrandbits(63)",
+    "randint": "draw one, as in seed=generator.randint(2**31)",
+    "random_raw": "draw one, as in seed=generator.random_raw()",
+    "generate_state": "draw one, as in seed=sequence.generate_state(1)[0]",
+    "tolist": "pass array.tolist(), which batch_run sweeps and World takes as one seed",
+    "isdisjoint": "pass sorted(...) of it",
+}
+"""The remedy for a refused seed, by the name of a method that it has."""
+
+
+def parse_seed(seed: Any) -> Any:
+    """Return a seed in a form that cannot change later. Raises InvalidField unless its text identifies it."""
+    if not _has_exact_text(seed):
+        remedy = next((text for method, text in _REMEDIES.items() if hasattr(seed, method)), "pass one such as seed=7")
+        message = f"must be an integer or a string, not a value of type {type(seed).__name__}"
+        raise InvalidField(message, field="seed", remedy=remedy)
+    return seed if isinstance(seed, _CONSTANT_TYPES) else str(seed)
+
+
+def _has_exact_text(seed: Any) -> bool:
+    if isinstance(seed, _CONSTANT_TYPES | bytearray):
+        return True
+    if isinstance(seed, list | tuple | dict):
+        return all(map(_has_exact_text, seed.items() if isinstance(seed, dict) else seed))
+    if dataclasses.is_dataclass(type(seed)) and type(seed).__repr__ is not object.__repr__:
+        return all(field.repr and _has_exact_text(getattr(seed, field.name)) for field in dataclasses.fields(seed))
+    if library_of(seed) != "numpy":
+        return False
+    if hasattr(seed, "entropy"):  # a SeedSequence prints its entropy and its place among the spawned ones
+        return _has_exact_text(seed.entropy)
+    # NumPy rounds the floats of an array, and leaves out the middle of a long one.
+    return (
+        hasattr(seed, "dtype") and seed.dtype.kind in ("biuSU" if seed.ndim else "biufSUM") and "..." not in str(seed)
+    )
