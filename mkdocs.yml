@@ -101,6 +101,7 @@ nav:
       - reference/events.md
       - reference/error-codes.md
       - reference/modules.md
+      - reference/models.md
       - reference/limits.md
       - reference/input-data.md
       - reference/protocol-versions.md

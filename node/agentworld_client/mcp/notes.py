@@ -12,16 +12,17 @@ import enum
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import PurePath
 from typing import Any
 
+from agentworld_client.util.numpy_values import library_of, unwrap
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import InvalidField
 
 __all__ = ["redact"]
 
-FAILURES = ("invalid", "refused", "timeout", "error")
+FAILURES = ("invalid", "refused", "timeout", "error", "truncated", "filtered")
 
 _REDACTED = "[redacted]"
 _SECRET_NAME = re.compile(
@@ -58,6 +59,8 @@ def build_note(fields: Mapping[str, Any]) -> dict[str, Any]:
         raise InvalidField("must be a string", field="model", remedy="pass the name of the model")
     if "usage" in note:
         count_tokens(note["usage"])
+    if isinstance(given.get("error"), BaseException):
+        note["error"] = redact_error(note["error"])
     if "error" in note:
         note.setdefault("failure", "timeout" if _is_timeout(given["error"]) else "error")
     return note
@@ -74,10 +77,25 @@ def redact(text: str) -> str:
     return _redact(text, _find_secrets())
 
 
-def _find_secrets() -> list[str]:
-    """Return the values of the environment variables that hold credentials, the longest first."""
+def redact_error(text: str) -> str:
+    """Return the text of an error without credentials, even short ones. Servers quote the keys that they reject."""
+    return _redact(text, _find_secrets(min_length=1))
+
+
+def remove_secrets(text: str, secrets: Iterable[str]) -> str:
+    """Return a text without the given secrets. A short one is removed only where it is a whole word or number."""
+    for secret in sorted(filter(None, secrets), key=len, reverse=True):
+        if len(secret) >= _MIN_SECRET_LENGTH:
+            text = text.replace(secret, _REDACTED)
+        else:
+            text = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(secret)}(?!\w|\.\d)", _REDACTED, text)
+    return text
+
+
+def _find_secrets(min_length: int = _MIN_SECRET_LENGTH) -> list[str]:
+    """Return the values of the environment variables that hold credentials."""
     secrets = {text.strip() for name, text in os.environ.items() if _SECRET_NAME.search(name)}
-    return sorted((text for text in secrets if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True)
+    return sorted(text for text in secrets if len(text) >= min_length)
 
 
 def count_tokens(usage: Any) -> tuple[int, int]:
@@ -138,14 +156,14 @@ def _unwrap(value: Any) -> Any:
         return value.hex()
     if dataclasses.is_dataclass(value):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    for method in ("model_dump", "tolist"):  # Pydantic and NumPy
+    if library_of(value) == "numpy":
+        return unwrap(value)
+    for method in ("model_dump", "tolist"):  # Pydantic, and the arrays of other libraries
         if hasattr(value, method):
             return getattr(value, method)()
     return value
 
 
 def _redact(text: str, secrets: list[str]) -> str:
-    for secret in secrets:
-        text = text.replace(secret, _REDACTED)
-    text = _SECRET_TEXT.sub(_REDACTED, text)
+    text = _SECRET_TEXT.sub(_REDACTED, remove_secrets(text, secrets))
     return redact_urls(text) if "://" in text else text

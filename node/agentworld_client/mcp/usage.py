@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import numbers
 from collections.abc import Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +20,8 @@ from agentworld_core.errors import InvalidField
 
 __all__ = ["usage_table"]
 
-_COUNTS = (
-    *("turns", "acted", "abstained", *FAILURES),
-    *("input_tokens", "output_tokens", "turns_without_usage", "calls_without_note"),
-)
+_OUTCOMES = ("acted", "abstained", *FAILURES)
+_COUNTS = ("turns", *_OUTCOMES, "input_tokens", "output_tokens", "turns_without_usage", "calls_without_note")
 _TOKENS_PER_PRICE = 1_000_000
 
 
@@ -33,14 +32,13 @@ class _Turn:
         self.model = model
         self.calls: list[str | None] = []
         self.has_note = False
-        self.tokens: tuple[int, int] | None = None
+        self.usage: object = None
         self._failure: str | None = None
 
     def end(self, note: Mapping[str, Any]) -> None:
         """Take the model, the failure and the token counts from the turn's note."""
         self.has_note, self.model, self._failure = True, note.get("model", self.model), note.get("failure")
-        if "usage" in note:
-            self.tokens = count_tokens(note["usage"])
+        self.usage = note.get("usage")
 
     @property
     def outcome(self) -> str:
@@ -64,9 +62,11 @@ def usage_table(
     - ``acted``: an action was committed, even if other calls failed.
     - ``abstained``: the model made no call, or only read the world.
     - ``invalid``: the tool does not exist, or the arguments do not fit its schema.
-    - ``refused``: the call was valid, but the world refused the action.
+    - ``refused``: the world refused a valid call, or the model refused to answer.
     - ``timeout``: the note's ``error`` is a timeout, or a tool call timed out or was canceled.
     - ``error``: the note has another ``error``, a rule failed, or the world was unavailable.
+    - ``truncated``: the answer reached the limit of tokens.
+    - ``filtered``: the provider's content filter blocked the prompt or the answer.
 
     If several calls fail, the last one counts. A note's ``failure`` or ``error`` takes precedence over the calls.
 
@@ -85,6 +85,12 @@ def usage_table(
     return rows if prices is None else [row | {"cost": _cost_of(row, prices)} for row in rows]
 
 
+def count_outcomes(path: Path, lines: int) -> dict[str, int]:
+    """Return the number of turns with each outcome in the first lines of a transcript."""
+    outcomes = [turn.outcome for turn in _read_turns(path, lines)[1] if turn.has_note]
+    return {name: outcomes.count(name) for name in _OUTCOMES}
+
+
 def _count_transcript(path: Path) -> list[dict[str, Any]]:
     """Return a row for each model in a transcript."""
     agent, turns = _read_turns(path)
@@ -96,24 +102,25 @@ def _count_transcript(path: Path) -> list[dict[str, Any]]:
             continue
         row["turns"] += 1
         row[turn.outcome] += 1
-        if turn.tokens is None:
+        if turn.usage is None:
             row["turns_without_usage"] += 1
         else:
-            row["input_tokens"] += turn.tokens[0]
-            row["output_tokens"] += turn.tokens[1]
+            read, written = count_tokens(turn.usage)
+            row["input_tokens"] += read
+            row["output_tokens"] += written
     return [*rows.values()]
 
 
-def _read_turns(path: Path) -> tuple[str, list[_Turn]]:
+def _read_turns(path: Path, lines: int | None = None) -> tuple[str, list[_Turn]]:
     """Return the agent and the turns of a transcript. Each run of a server ends with a turn that has no note."""
     agent = model = ""
     turns: list[_Turn] = []
     queued: tuple[_Turn, int] | None = None
-    for entry in read_entries(path):
+    for entry in islice(read_entries(path), lines):
         if "object" in entry:  # a server has started
             agent, model, queued = entry["agent"], entry.get("model", ""), None
             turns.append(_Turn(model))
-        elif "note" in entry:
+        elif isinstance(entry.get("note"), dict):
             turns[-1].end(entry["note"])
             turns.append(_Turn(model))
         elif "tool" in entry:

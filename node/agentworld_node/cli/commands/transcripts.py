@@ -9,6 +9,7 @@ import typer
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.transcript import check, find_transcripts, state_reader
+from agentworld_client.mcp.usage import count_outcomes
 from agentworld_client.util.os_errors import reason_of
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_node.cli.app import NOT_VERIFIED, Answer, app, command
@@ -45,7 +46,9 @@ async def transcripts(
     async with open_source(source) if source else GatewayClient(gateway) as ledger:
         read_state = await state_reader(ledger)
         try:
-            results += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
+            for file in files:
+                sealed = await check(file, ledger, read_state=read_state)
+                results.append({"file": str(file), **sealed, "turns": count_outcomes(file, sealed["lines"])})
         except OSError as error:
             remedy = "specify an AGENT.jsonl file, or a directory that contains such files"
             raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
@@ -56,4 +59,8 @@ async def transcripts(
         [result[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for result in results
     ]
     columns = ["File", "Agent", "Sealed lines", "Actions", "Unsealed lines", "Hash in object"]
+    turns = [", ".join(f"{count} {name}" for name, count in result["turns"].items() if count) for result in results]
+    if any(turns):  # only transcripts with notes have turns
+        columns.append("Sealed turns")
+        rows = [[*row, text] for row, text in zip(rows, turns, strict=True)]
     return Answer({"records": results}, lambda: print_rows(columns, rows))

@@ -6,6 +6,8 @@ import asyncio
 import dataclasses
 import datetime
 import json
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -25,7 +27,7 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
 USAGE = {"prompt_tokens": 100, "completion_tokens": 10}
-OUTCOMES = ("acted", "abstained", "invalid", "refused", "timeout", "error")
+OUTCOMES = ("acted", "abstained", "invalid", "refused", "timeout", "error", "truncated", "filtered")
 RULES = """
 from agentworld import on, refuse
 
@@ -80,6 +82,8 @@ async def test_each_turn_gets_one_outcome(tmp_path):
         ([("speak", {"to": "ada", "text": "x" * 2000})], {}, "invalid"),
         ([refused, ("fly", {})], {}, "invalid"),
         ([], {"failure": "invalid", "error": "prose"}, "invalid"),
+        ([], {"failure": "truncated"}, "truncated"),
+        ([], {"failure": "filtered"}, "filtered"),
         ([broken], {}, "error"),
         ([good], {"error": ConnectionError()}, "error"),
         ([], {"error": TimeoutError()}, "timeout"),
@@ -144,6 +148,19 @@ async def test_tokens_and_cost_are_added_up_for_each_model_over_several_runs(tmp
     for prices in ({"small": (1, 2)}, {"small": (1, 2), "large": 3}, {"small": (1, 2), "large": (1, -1)}):
         with pytest.raises(InvalidField, match="'large'"):
             usage_table(tmp_path, prices=prices)
+
+
+@pytest.mark.slow
+async def test_the_transcripts_command_counts_the_outcomes_of_sealed_turns(tmp_path):
+    world = World()
+    async with playing(world, record=tmp_path) as (server, _):
+        for failure in ("truncated", "filtered", "truncated"):
+            server.note("ada", failure=failure)
+    world.export(tmp_path / "world.tar")
+    with (tmp_path / "ada.jsonl").open("a") as file:
+        file.write('{"note": {"failure": "filtered"}}\n')
+    command = [sys.executable, "-m", "agentworld_node", "transcripts", tmp_path, "--source", tmp_path / "world.tar"]
+    assert "2 truncated, 1 filtered" in await asyncio.to_thread(subprocess.check_output, command, text=True)
 
 
 def test_a_transcript_without_notes_has_no_turns_and_other_files_are_refused(tmp_path):

@@ -1,0 +1,80 @@
+"""The address of a model's API, the key that may be sent to it, and the removal of that key from its responses."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+from typing import Any
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
+
+from agentworld_client.mcp.notes import remove_secrets
+from agentworld_core.errors import InvalidField
+
+_OPENAI_URL = "https://api.openai.com/v1"
+_SECRET_PARAMETER = re.compile("key|token|secret|password|auth|sig|code", re.IGNORECASE)
+_WORD_OR_NUMBER = re.compile(r"[A-Za-z_]{1,14}|\d{1,7}")
+
+
+class Endpoint:
+    """An API's ``url`` without credentials, and the ``query`` and ``headers`` to send. A header of None is omitted."""
+
+    def __init__(self, url: str | None, api_key: str | None):
+        default_url = os.environ.get("OPENAI_BASE_URL") or _OPENAI_URL
+        try:
+            parts = urlsplit((default_url if url is None else url).strip())
+            is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        except ValueError:
+            is_valid = False
+        if not is_valid:
+            raise InvalidField("is not an HTTP URL", field="url", remedy="pass one such as http://127.0.0.1:8080/v1")
+        path = parts.path.rstrip("/").removesuffix("/chat/completions")
+        self.url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{path}"
+        self.query = dict(parse_qsl(parts.query))
+
+        # The OPENAI_ variables describe the account at the default URL, so no other server may receive them.
+        is_default = url is None or self.url == default_url.rstrip("/")
+        key = _choose_key(api_key, is_default=is_default)
+        self.headers: dict[str, str | None] = {} if is_default else dict.fromkeys(_list_account_headers())
+        self.headers["Authorization"] = f"Bearer {key}" if key else None
+        secrets = [key, *(value for name, value in self.query.items() if _SECRET_PARAMETER.search(name))]
+        if parts.username is not None:
+            user, password = unquote(parts.username), unquote(parts.password or "")
+            encoded = base64.b64encode(f"{user}:{password}".encode()).decode()
+            self.headers["Authorization"] = f"Basic {encoded}"
+            secrets += [password or user, encoded]
+        self._secrets = [form for secret in secrets for form in (secret, quote(secret, safe=""))]
+
+    def redact(self, value: Any) -> Any:
+        """Return a JSON value without the credentials of this endpoint."""
+        return _redact(value, self._secrets)
+
+
+def _choose_key(given: str | None, *, is_default: bool) -> str:
+    if given is None:
+        names = ["OPENAI_API_KEY", "MODEL_API_KEY"] if is_default else ["MODEL_API_KEY"]
+        given = next(filter(None, map(os.environ.get, names)), "")
+    key = given.strip()
+    if not (key.isascii() and key.isprintable()):  # the error of the HTTP library would quote the key
+        raise InvalidField("the API key contains a line break or another special character", remedy="copy it again")
+    return key
+
+
+def _list_account_headers() -> list[str]:
+    """Return the names of the headers that the ``openai`` package takes from the environment."""
+    custom = [line.partition(":")[0].strip() for line in os.environ.get("OPENAI_CUSTOM_HEADERS", "").splitlines()]
+    return ["OpenAI-Organization", "OpenAI-Project", *(name for name in custom if name.lower() != "authorization")]
+
+
+def _redact(value: Any, secrets: list[str]) -> Any:
+    if isinstance(value, str):
+        return remove_secrets(value, secrets)
+    if isinstance(value, list):
+        return [_redact(item, secrets) for item in value]
+    if isinstance(value, dict):
+        # A model never sees the key. If it writes a placeholder key such as "none" or "1", the word is its own.
+        unusual = [secret for secret in secrets if not _WORD_OR_NUMBER.fullmatch(secret)]
+        return {
+            name: _redact(item, unusual if name in ("choices", "model") else secrets) for name, item in value.items()
+        }
+    return value
