@@ -47,7 +47,7 @@ def _has_exact_text(seed: Any) -> bool:
         return True
     if isinstance(seed, list | tuple | dict):
         return all(map(_has_exact_text, seed.items() if isinstance(seed, dict) else seed))
-    if dataclasses.is_dataclass(type(seed)) and type(seed).__repr__ is not object.__repr__:
+    if dataclasses.is_dataclass(type(seed)) and repr(seed) != object.__repr__(seed):
         return all(field.repr and _has_exact_text(getattr(seed, field.name)) for field in dataclasses.fields(seed))
     if library_of(seed) != "numpy":
         return False

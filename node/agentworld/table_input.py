@@ -60,7 +60,7 @@ def _list_rows(content: Any, field: str, libraries: set[str]) -> _Pairs:
         return _join_columns(range(len(content)), columns, field)
     if "polars" in libraries and hasattr(content, "to_list"):
         return enumerate(_read_polars(content, field))
-    if library_of(content) == "numpy" and getattr(content, "ndim", 0):
+    if library_of(content) == "numpy" and getattr(content, "ndim", 0) > 0:
         return enumerate(unwrap(content))
     if hasattr(content, "items"):
         return list(content.items())
@@ -80,7 +80,7 @@ def _read_columns(content: Any, field: str, libraries: set[str]) -> list[tuple[s
         return [(column.name, _read_polars(column, field)) for column in content]
     if "pyarrow" in libraries and hasattr(content, "column_names"):
         return [(name, content[index].to_pylist()) for index, name in enumerate(content.column_names)]
-    if library_of(content) == "numpy" and getattr(content, "ndim", 0) and content.dtype.names:
+    if library_of(content) == "numpy" and getattr(content, "ndim", 0) > 0 and content.dtype.names:
         return [(name, unwrap(content[name])) for name in content.dtype.names]
     return None
 
