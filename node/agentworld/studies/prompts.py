@@ -1,0 +1,63 @@
+"""Build the request for one turn of a model."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+
+_TASK = 'Answer in JSON with one call, as in {"call": {"tool": NAME, "arguments": {...}}}, or abstain: {"call": null}.'
+
+
+@dataclass(frozen=True)
+class Turn:
+    """The facts from which a study's ``prompt`` builds the messages for one agent.
+
+    - ``agent`` and ``round``: the agent's id, and the number of the round, from 1.
+    - ``instructions``: the docstrings of the rules, the tools, and the format of an answer.
+    - ``observation``: the results of the agent's last calls, its view of the world, and its news.
+    - ``history``: the agent's earlier observations and answers, as chat messages.
+    """
+
+    agent: str
+    round: int
+    instructions: str
+    observation: str
+    history: Sequence[Mapping[str, str]]
+
+
+Prompt = Callable[[Turn], str | Sequence[Mapping[str, Any]]]
+
+
+def build_instructions(introduction: str, tools: Sequence[Any]) -> str:
+    """Build the system message from the MCP server's instructions and tools."""
+    menu = [f"{tool.name}: {tool.description} {json.dumps(tool.input_schema['properties'])}" for tool in tools]
+    return "\n".join([introduction, "Your tools:", *menu, _TASK])
+
+
+def build_messages(prompt: Prompt | None, turn: Turn) -> list[Mapping[str, Any]]:
+    """Call the prompt. If it returns a text, that is the user message, and the instructions come before it."""
+    built = turn.observation if prompt is None else prompt(turn)
+    if isinstance(built, str):
+        return [{"role": "system", "content": turn.instructions}, {"role": "user", "content": built}]
+    if isinstance(built, Sequence) and built and all(isinstance(message, Mapping) for message in built):
+        return [*built]
+    remedy = 'return a text, or messages such as [{"role": "user", "content": turn.observation}]'
+    raise InvalidField(f"returned no messages for {turn.agent}", field="prompt", value=repr(built), remedy=remedy)
+
+
+def build_response_format(tools: Sequence[Any]) -> dict[str, Any]:
+    """Build the schema of an answer. The model's server then generates only text that fits a tool's schema."""
+
+    def closed(properties: dict[str, Any]) -> dict[str, Any]:
+        return {"type": "object", "properties": properties, "required": [*properties], "additionalProperties": False}
+
+    calls = [
+        closed({"tool": {"type": "string", "enum": [tool.name]}, "arguments": closed(tool.input_schema["properties"])})
+        for tool in tools
+    ]
+    schema = closed({"call": {"anyOf": [*calls, {"type": "null"}]}})
+    return {"type": "json_schema", "json_schema": {"name": "turn", "strict": True, "schema": schema}}

@@ -1,0 +1,280 @@
+"""Studies with scripted models: concurrency, failures, budgets, resuming and branching."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import os
+import shutil
+import sys
+from dataclasses import replace
+
+import pytest
+
+from agentworld.experiments import batch_run
+from agentworld.gateway import MemoryGateway
+from agentworld.studies import Study, StudyDiffers, StudyStopped
+from agentworld.world import RuleFailed, World
+from agentworld_core.errors import InvalidField
+from tests.model_api import completion
+
+pytestmark = pytest.mark.slow
+
+RULES = """
+from agentworld import chance, on, start
+SIDES = 1000
+start({"log": []})
+
+@on("dice.roll")
+def roll(state, action, divisor: int):
+    state["log"].append([action.actor, chance(SIDES) // divisor])
+"""
+AGENTS = ["ada", "bob", "cy"]
+PRICES = {"small": (1_000, 10_000)}  # an answer costs 0.5
+
+
+class Scripted:
+    """A model that rolls the dice. It first awaits `before` with the number of the request, from 1."""
+
+    def __init__(self, before=None, *, name="small", divisor=1, wrap=completion):
+        self.name, self.before, self.requests = name, before, []
+        self.response = wrap(json.dumps({"call": {"tool": "dice_roll", "arguments": {"divisor": divisor}}}))
+
+    async def __call__(self, request):
+        self.requests.append(request)
+        if self.before:
+            await asyncio.wait_for(self.before(len(self.requests)), 60)
+        return self.response
+
+
+def files_of(directory):
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+@pytest.fixture(scope="module")
+def study(tmp_path_factory):
+    rules = tmp_path_factory.mktemp("rules") / "dice.py"
+    rules.write_text(RULES)
+    return Study(rules, AGENTS, tools=["dice_roll"], rounds=2)
+
+
+@pytest.fixture(scope="module")
+def undisturbed(study):
+    return study.run(study.rules.parent / "run", Scripted(), concurrency=1).world
+
+
+@pytest.fixture
+def recorded(study, undisturbed, tmp_path):
+    return shutil.copytree(study.rules.parent / "run", tmp_path / "run")
+
+
+@pytest.fixture
+def resume(study, undisturbed):
+    """Finish the study in a directory, compare it with an undisturbed one, and return the number of requests."""
+
+    def finish(directory, **limits):
+        model = Scripted()
+        assert study.run(directory, model, **limits).world.state_root == undisturbed.state_root
+        return len(model.requests)
+
+    return finish
+
+
+async def test_the_order_of_arrival_does_not_matter_and_the_caller_may_have_a_loop(study, undisturbed, tmp_path):
+    answered = [asyncio.Event() for _ in range(7)]
+
+    async def last_first(number):
+        if number % 3:
+            await answered[number + 1].wait()
+        answered[number].set()
+
+    result = await study.run_async(tmp_path, Scripted(last_first))
+    assert result.world.state_root == study.rerun(tmp_path).world.state_root == undisturbed.state_root
+    order = [agent for agent, _ in result.world.module_state("dice")["log"]]
+    assert order[:3] != order[3:]
+
+
+@pytest.mark.parametrize("take_turns", [False, True])
+def test_agents_see_the_actions_of_their_round_only_if_they_take_turns(study, tmp_path, take_turns):
+    def remember(turn):
+        return [*turn.history, {"role": "user", "content": turn.observation}]
+
+    models = {agent: Scripted(name=f"{agent}-model") for agent in AGENTS}
+    study = replace(study, take_turns=take_turns, prompt=remember, rounds=9, until=lambda world: world.steps == 2)
+    result = replace(study, settings={"seed": None, "top_p": 0.5}).run(tmp_path, models)
+    assert [(row["model"], row["acted"]) for row in result.usage] == [(f"{agent}-model", 2) for agent in AGENTS]
+    saw_nothing = ['"log": []' in model.requests[0]["messages"][0]["content"] for model in models.values()]
+    assert saw_nothing.count(True) == (1 if take_turns else 3)
+    last = models["ada"].requests[-1]
+    assert last.keys() == {"messages", "response_format", "top_p"}
+    assert [message["role"] for message in last["messages"]] == ["user", "assistant", "user"]
+    assert study.rerun(tmp_path).rounds == 2
+
+
+@pytest.mark.parametrize("error", [KeyError, asyncio.CancelledError])
+def test_a_failing_model_stops_the_study_and_the_answer_in_flight_is_saved(study, resume, tmp_path, error):
+    failed = asyncio.Event()
+
+    async def fail_fifth(number):
+        if number == 4:
+            await failed.wait()
+        if number == 5:
+            failed.set()
+            raise error
+
+    with pytest.raises(StudyStopped, match=f"in round 2: .*{error.__name__}"):
+        study.run(tmp_path, Scripted(fail_fifth), concurrency=2)
+    with pytest.raises(StudyStopped, match="matches up to that point"):
+        study.rerun(tmp_path)
+    assert resume(tmp_path) == 2
+
+
+@pytest.mark.parametrize("lines", [0, 1, 3, 4, 7])
+def test_a_study_resumes_from_a_journal_that_ends_inside_any_line(study, resume, recorded, lines):
+    journal = (recorded / "answers.log").read_bytes().splitlines(keepends=True)
+    (recorded / "answers.log").write_bytes(b"".join(journal[:lines]) + journal[lines][:20])
+    assert resume(recorded) == 6 - max(0, lines - 1)
+    study.rerun(recorded)
+
+
+def test_a_full_disk_stops_the_study(study, resume, tmp_path, monkeypatch):
+    write = os.write
+
+    def fill(descriptor, data):
+        if data.startswith(b'{"answer": {"round": 2'):
+            write(descriptor, data[:30])
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return write(descriptor, data)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", fill)
+        with pytest.raises(StudyStopped, match="space"):
+            study.run(tmp_path, model := Scripted(), concurrency=1)
+    assert (len(model.requests), resume(tmp_path)) == (4, 3)
+
+
+def test_a_tool_call_that_times_out_is_no_outcome(study, resume, tmp_path, monkeypatch):
+    async def time_out(_gateway, kind, _payload):
+        if kind == "dice.roll":
+            raise TimeoutError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryGateway, "refusal", time_out)
+        with pytest.raises(StudyStopped, match="did not answer in time"):
+            study.run(tmp_path, Scripted())
+    assert resume(tmp_path) == 3
+
+
+def test_a_failing_rule_stops_the_study_before_the_next_round_is_paid(study, tmp_path):
+    with pytest.raises(RuleFailed):
+        study.run(tmp_path, model := Scripted(divisor=0))
+    assert len(model.requests) == 3
+
+
+@pytest.mark.parametrize(("name", "amount"), [("token_budget", 1_280), ("cost_budget", 2)])
+def test_a_budget_covers_all_starts_and_can_be_raised(study, resume, tmp_path, name, amount):
+    model = Scripted()
+    for _ in range(2):
+        with pytest.raises(StudyStopped, match="is used up"):
+            study.run(tmp_path, model, concurrency=1, prices=PRICES, **{name: amount})
+        assert len(model.requests) == 4
+    assert resume(tmp_path, prices=PRICES, **{name: 1.5 * amount}) == 2
+
+
+def test_unknown_usage_does_not_disable_a_budget(study, tmp_path):
+    with pytest.raises(StudyStopped, match="reports no usage"):
+        study.run(tmp_path, Scripted(wrap=str), token_budget=10**9)
+    result = study.run(tmp_path, Scripted(wrap=str), prices=PRICES)
+    assert (result.tokens, result.cost) == (None, None)
+
+
+def test_a_finished_study_can_get_more_rounds(study, resume, tmp_path):
+    replace(study, rounds=1).run(tmp_path, Scripted())
+    assert resume(tmp_path) == 3
+
+
+def test_a_changed_study_is_refused_without_a_request_or_a_write(study, recorded):
+    before, model = files_of(recorded), Scripted()
+    changes = {
+        "prompt has changed for .* in round 1, from .* to .*Be fair": {"prompt": lambda _: "Be fair"},
+        "settings have changed": {"settings": {"temperature": 1}},
+        "seed has changed from `1` to `2`": {"seed": 2},
+        "the rules, their parameters": {"rules": lambda seed: World(study.rules, seed=seed, SIDES=6)},
+        "its record reaches round 2": {"rounds": 1},
+        "in round 2 differs from the record": {"until": lambda world: world.step(ms=5)},
+    }
+    for message, change in changes.items():
+        with pytest.raises(StudyDiffers, match=message):
+            replace(study, **{"rounds": 3, **change}).run(recorded, model)
+    with pytest.raises(StudyDiffers, match=r'model of cy has changed from `"small"` to `"large"`'):
+        study.run(recorded, {"ada": model, "bob": model, "cy": Scripted(name="large")})
+    assert (files_of(recorded), model.requests) == (before, [])
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "message"),
+    [
+        ("ada.jsonl", "fp_1", "changed after the run: ada.jsonl"),
+        ("answers.log", "fp_1", "but the run ended with"),
+        ("answers.log", '"situation"', "line 2: is damaged"),
+    ],
+)
+def test_a_rerun_notices_an_edited_file(study, recorded, name, old, message):
+    (recorded / name).write_text((recorded / name).read_text().replace(old, "x"))
+    with pytest.raises((StudyDiffers, InvalidField), match=message):
+        study.rerun(recorded)
+
+
+def test_a_branch_pays_only_for_its_own_rounds_and_keeps_the_random_numbers(study, undisturbed, recorded, tmp_path):
+    before, model, changed = files_of(recorded), Scripted(name="large"), replace(study, prompt=lambda _: "Be fair")
+    for _ in range(2):
+        result = changed.branch(recorded, tmp_path / "b", model, from_round=2, prices={"large": PRICES["small"]})
+        assert (len(model.requests), result.cost) == (3, 1.5)
+    assert result.world.module_state("dice") == undisturbed.module_state("dice")
+    assert [row["model"] for row in changed.rerun(tmp_path / "b").usage] == ["small", "large"] * 3
+    assert (tmp_path / "b" / "ada.jsonl").read_text().count("Be fair") == 1
+    for name, number, message in (("c", 4, "from 1 to 3"), ("b", 3, "not empty"), ("run", 1, "not empty")):
+        with pytest.raises(InvalidField, match=message):
+            changed.branch(recorded, tmp_path / name, model, from_round=number)
+    assert files_of(recorded) == before
+
+
+def test_a_terminal_shows_the_cost(study, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    study.run(tmp_path, Scripted(), prices=PRICES)
+    assert "1,920 tokens, cost 3.0000" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("fields", "limits", "message"),
+    [
+        ({"agents": "ada"}, {}, "agents: must be a list"),
+        ({"agents": ["ada", "ada"]}, {}, "different ids"),
+        ({"rounds": 0}, {}, "at least 1"),
+        ({"prompt": "Be fair"}, {}, "ordinary function"),
+        ({"prompt": lambda _: None}, {}, "returned no messages"),
+        ({"tools": ["wait"]}, {}, "cannot include wait"),
+        ({"settings": {"model": "large"}}, {}, "cannot include model"),
+        ({"rules": lambda _: World(fast=True)}, {}, "without fast"),
+        ({}, {"model": {"ada": Scripted()}}, "missing for bob"),
+        ({}, {"concurrency": 0}, "at least 1"),
+        ({}, {"token_budget": float("nan")}, "must be a number"),
+        ({}, {"cost_budget": 1, "prices": {"large": (1, 2)}}, "for the model small"),
+    ],
+)
+def test_invalid_input_is_refused(study, tmp_path, fields, limits, message):
+    with pytest.raises(InvalidField, match=message):
+        replace(study, **fields).run(tmp_path, **{"model": Scripted(), **limits})
+
+
+def run_one(rules, directory, seed):
+    study = Study(rules, AGENTS, tools=["dice_roll"], rounds=2, seed=seed)
+    return {"root": study.run(f"{directory}/{seed}", Scripted()).world.state_root}
+
+
+@pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_studies_run_in_a_sweep(study, undisturbed, tmp_path, processes):
+    parameters = {"rules": str(study.rules), "directory": str(tmp_path), "seed": [1, 2]}
+    rows = batch_run(run_one, parameters, number_processes=processes, results=tmp_path / "kept")
+    assert [row["root"] == undisturbed.state_root for row in rows] == [True, False]
