@@ -101,6 +101,7 @@ nav:
       - reference/events.md
       - reference/error-codes.md
       - reference/modules.md
+      - reference/studies.md
       - reference/models.md
       - reference/limits.md
       - reference/input-data.md
