@@ -59,12 +59,13 @@ class Design:
 
 def create_world(design: Design) -> World:
     """Create the world in which a study starts."""
-    if isinstance(design.rules, World):
+    rules: Any = design.rules
+    if isinstance(rules, World):
         remedy = "pass `lambda seed: World(..., seed=seed)`, because each start of the study needs a new one"
         raise InvalidField("cannot be a World", field="rules", remedy=remedy)
-    if not callable(design.rules):
-        return World(design.rules, seed=design.seed, strict=True)
-    world = design.rules(design.seed)
+    if not callable(rules):
+        return World(rules, seed=design.seed, strict=True)
+    world = rules(design.seed)
     if not isinstance(world, World) or world._fast:  # noqa: SLF001 - not public API
         raise InvalidField("must return a World without fast=True", field="rules", value=repr(world))
     return world

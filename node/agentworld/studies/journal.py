@@ -22,7 +22,7 @@ from typing import Any, BinaryIO, NamedTuple
 from agentworld_client.util.file_locks import lock_file
 from agentworld_client.util.files import sync_directory, sync_file, write_atomically
 from agentworld_client.util.own_files import describe_contents, list_own
-from agentworld_core.errors import InvalidField, NewerFormat
+from agentworld_core.errors import InvalidField, Unsupported
 
 JOURNAL = "answers.log"  # a file that ends in .jsonl would be taken for an agent's transcript
 ARCHIVE = "world.tar"
@@ -58,14 +58,14 @@ class Record:
             try:
                 self._take(line)
             except (ValueError, TypeError):
-                remedy = "restore the file, or delete this line and all later ones to ask the models again"
+                remedy = "restore it, or copy the earlier lines to a new directory and resume there"
                 raise InvalidField("is damaged", field=f"{path}, line {number}", remedy=remedy) from None
 
     def _take(self, line: bytes) -> None:
         entry = json.loads(line)
         match entry:
             case {"start": {"format": int(version)}} if version > _FORMAT:
-                raise NewerFormat("was written by a later release", field=str(self.path), remedy="upgrade agent-world")
+                raise Unsupported("was written by a later release", field=str(self.path), remedy="upgrade agent-world")
             case {"start": {"setup": dict(setup), "options": dict(options), "first_round": int(first_round)}}:
                 self.setup, self.options, self.first_round = setup, options, first_round
             case {"answer": dict(fields)} if self.setup:

@@ -40,7 +40,7 @@ def build_instructions(introduction: str, tools: Sequence[Any]) -> str:
 
 def build_messages(prompt: Prompt | None, turn: Turn) -> list[Mapping[str, Any]]:
     """Call the prompt. If it returns a text, that is the user message, and the instructions come before it."""
-    built = turn.observation if prompt is None else prompt(turn)
+    built: object = turn.observation if prompt is None else prompt(turn)
     if isinstance(built, str):
         return [{"role": "system", "content": turn.instructions}, {"role": "user", "content": built}]
     if isinstance(built, Sequence) and built and all(isinstance(message, Mapping) for message in built):

@@ -16,7 +16,7 @@ from agentworld.experiments import batch_run
 from agentworld.gateway import MemoryGateway
 from agentworld.studies import Study, StudyDiffers, StudyStopped
 from agentworld.world import RuleFailed, World
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import AgentWorldError, InvalidField
 from tests.model_api import completion
 
 pytestmark = pytest.mark.slow
@@ -218,11 +218,12 @@ def test_a_changed_study_is_refused_without_a_request_or_a_write(study, recorded
         ("ada.jsonl", "fp_1", "changed after the run: ada.jsonl"),
         ("answers.log", "fp_1", "but the run ended with"),
         ("answers.log", '"situation"', "line 2: is damaged"),
+        ("answers.log", '"format": 1', "written by a later release"),
     ],
 )
 def test_a_rerun_notices_an_edited_file(study, recorded, name, old, message):
-    (recorded / name).write_text((recorded / name).read_text().replace(old, "x"))
-    with pytest.raises((StudyDiffers, InvalidField), match=message):
+    (recorded / name).write_text((recorded / name).read_text().replace(old, f"{old}0"))
+    with pytest.raises(AgentWorldError, match=message):
         study.rerun(recorded)
 
 
