@@ -104,6 +104,7 @@ nav:
       - reference/studies.md
       - reference/models.md
       - reference/limits.md
+      - reference/sweeps.md
       - reference/input-data.md
       - reference/protocol-versions.md
       - reference/consensus-protocol.md
