@@ -85,7 +85,7 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
 	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" "compat chart --jobs=2 --output-sync" \
 	  "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
-	  cluster-build process-tests --beside newest-python other-engines cluster e2e browser-tests
+	  cluster-build "process-tests newest-python other-engines" --beside cluster e2e browser-tests
 
 .PHONY: long
 long: SEEDS = 100
