@@ -21,7 +21,7 @@ from agentworld_core.dataclass import dataclass
 Kind = Literal["permanent", "rate_limit", "outage", "timeout", "unreachable"]
 
 _CHECK_URL = "check the URL of the API, which usually ends with /v1"
-_CHECK_KEY = "set MODEL_API_KEY, or pass api_key=, with a key that may use this model"
+_CHECK_KEY = "set MODEL_API_KEY (without a URL, OPENAI_API_KEY) to a key for this model, or pass api_key=..."
 _ADD_CREDIT = "add credit to the account, or raise its spending limit"
 _SHORTEN = "shorten the prompt, lower max_tokens, or use a model with a larger limit"
 _TRY_LATER = "continue when the API works again"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import os
 import re
 from typing import Any
-from urllib.parse import parse_qsl, quote, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from agentworld_client.mcp.notes import remove_secrets
 from agentworld_core.errors import InvalidField
@@ -21,20 +22,17 @@ class Endpoint:
 
     def __init__(self, url: str | None, api_key: str | None):
         default_url = os.environ.get("OPENAI_BASE_URL") or _OPENAI_URL
-        try:
-            parts = urlsplit((default_url if url is None else url).strip())
-            is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-        except ValueError:
-            is_valid = False
-        if not is_valid:
-            raise InvalidField("is not an HTTP URL", field="url", remedy="pass one such as http://127.0.0.1:8080/v1")
+        parts = _parse_url(default_url if url is None else url)
         path = parts.path.rstrip("/").removesuffix("/chat/completions")
         self.url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{path}"
         self.query = dict(parse_qsl(parts.query))
 
         # The OPENAI_ variables describe the account at the default URL, so no other server may receive them.
         is_default = url is None or self.url == default_url.rstrip("/")
-        key = _choose_key(api_key, is_default=is_default)
+        variables = ["MODEL_API_KEY", "OPENAI_API_KEY"] if is_default else ["MODEL_API_KEY"]
+        if url is None:  # MODEL_API_KEY may be meant for another model of the study
+            variables.reverse()
+        key = _choose_key(api_key, variables)
         self.headers: dict[str, str | None] = {} if is_default else dict.fromkeys(_list_account_headers())
         self.headers["Authorization"] = f"Bearer {key}" if key else None
         secrets = [key, *(value for name, value in self.query.items() if _SECRET_PARAMETER.search(name))]
@@ -50,10 +48,17 @@ class Endpoint:
         return _redact(value, self._secrets)
 
 
-def _choose_key(given: str | None, *, is_default: bool) -> str:
+def _parse_url(url: str) -> SplitResult:
+    with contextlib.suppress(ValueError):  # its message could quote a password
+        parts = urlsplit(url.strip())
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+            return parts
+    raise InvalidField("is not an HTTP URL", field="url", remedy="pass one such as http://127.0.0.1:8081/v1")
+
+
+def _choose_key(given: str | None, variables: list[str]) -> str:
     if given is None:
-        names = ["OPENAI_API_KEY", "MODEL_API_KEY"] if is_default else ["MODEL_API_KEY"]
-        given = next(filter(None, map(os.environ.get, names)), "")
+        given = next(filter(None, map(os.environ.get, variables)), "")
     key = given.strip()
     if not (key.isascii() and key.isprintable()):  # the error of the HTTP library would quote the key
         raise InvalidField("the API key contains a line break or another special character", remedy="copy it again")

@@ -50,7 +50,7 @@ class OpenAIModel:
     """A model behind an OpenAI-compatible API, such as those of OpenAI, OpenRouter, vLLM, Ollama and llama.cpp.
 
     - ``url``: the address of the API. It defaults to ``OPENAI_BASE_URL``, or else to OpenAI's.
-    - ``api_key``: defaults to ``OPENAI_API_KEY`` for the default address only, or else to ``MODEL_API_KEY``.
+    - ``api_key``: defaults to ``MODEL_API_KEY``. Only the default address receives ``OPENAI_API_KEY``.
     - ``timeout``: the seconds that the model has for an answer.
     - ``settings``: fields for every request, such as ``temperature=0.2``. None removes a field.
 
@@ -140,12 +140,15 @@ async def _send(endpoint: Endpoint, body: dict[str, Any], *, seconds: float) -> 
                     extra_body=body,
                     extra_headers=headers,
                     extra_query=endpoint.query,
-                    timeout=openai.Timeout(None, connect=30),
+                    timeout=openai.Timeout(None, connect=15),
                 )
     except openai.APIStatusError as error:
         return error.response
     except TimeoutError:
         raise TimeoutError(f"{endpoint.url} gave no answer within {seconds:g} s") from None
+    except openai.APITimeoutError:
+        hint = " (a server without TLS needs http://)" if endpoint.url.startswith("https:") else ""
+        raise ConnectionError(f"{endpoint.url} accepts no connection{hint}") from None
     except openai.APIConnectionError as error:
         reason = next(filter(None, map(str, [error.__cause__ or error, *list_causes(error)])))
         raise ConnectionError(f"{endpoint.url}: {endpoint.redact(reason)}") from None

@@ -118,7 +118,7 @@ def _read_turns(path: Path, lines: int | None = None) -> tuple[str, list[_Turn]]
     queued: tuple[_Turn, int] | None = None
     for entry in islice(read_entries(path), lines):
         if "object" in entry:  # a server has started
-            agent, model, queued = entry["agent"], entry.get("model", ""), None
+            agent, model, queued = entry.get("agent", agent), entry.get("model", ""), None
             turns.append(_Turn(model))
         elif isinstance(entry.get("note"), dict):
             turns[-1].end(entry["note"])

@@ -4,6 +4,7 @@ import asyncio
 import email.utils
 import os
 import pickle
+import socket
 import time
 import traceback
 
@@ -135,6 +136,11 @@ async def test_retries_end(silent_address):
         await caller.ask(REQUEST)
 
 
+async def test_https_for_a_server_without_tls_is_reported_as_a_wrong_url():
+    with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(ModelFailed, match=r"needs http://.*the URL"):
+        await ask(OpenAIModel("m", f"https://127.0.0.1:{server.getsockname()[1]}"))
+
+
 async def test_a_function_with_its_own_client_is_retried_and_a_rejected_prompt_is_a_filtered_turn():
     import openai
 
@@ -206,7 +212,9 @@ async def test_the_openai_account_goes_only_to_its_own_url(monkeypatch):
         monkeypatch.delenv("OPENAI_CUSTOM_HEADERS")
         monkeypatch.setenv("OPENAI_BASE_URL", api.url)
         await ask(OpenAIModel("m"))
-    assert [headers.get("Authorization") for headers in api.headers] == [None, "Bearer other", f"Bearer {KEY}"]
+        await ask(OpenAIModel("m", api.url))
+    sent = [headers.get("Authorization") for headers in api.headers]
+    assert sent == [None, "Bearer other", f"Bearer {KEY}", "Bearer other"]
     assert KEY.encode() not in pickle.dumps(OpenAIModel("m"))
 
 
