@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from agentworld.failures import Reporter, find_failures, find_limit_remedy
@@ -19,10 +19,17 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Recei
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events
+from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.state import read_rules
 from agentworld_core.world.tree import Tree
 
 _ENVELOPE_BYTES = 512  # an upper bound for the size of an action without its payload
+
+
+def identify_rules(tree: Tree) -> tuple[ModuleTable | None, int]:
+    """Return the active modules and the protocol version, which determine the description of a world."""
+    return open_table(tree), read_rules(tree)
 
 
 class MemoryChain:
@@ -33,13 +40,15 @@ class MemoryChain:
         self.reporter = reporter or Reporter()
         self.state = chain_from_genesis(genesis, sandbox=sandbox)
         self.blocks: list[tuple[BlockBundle, tuple[WorldEvent, ...], tuple[Receipt, ...]]] = []
+        self.rule_listeners: list[Callable[[], None]] = []
+        """The functions to call after a block that changes the active modules or the protocol version."""
         self._signer = signer
         self._waiters: list[asyncio.Future[None]] = []
         self._replayed: tuple[int, Tree] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         # Tasks that wait for the next block belong to the original chain, so a copy starts without them.
-        return {**vars(self), "_waiters": [], "_replayed": None}
+        return {**vars(self), "_waiters": [], "rule_listeners": [], "_replayed": None}
 
     def state_at(self, height: int | None) -> Tree:
         """Return the state after the block at ``height``. None means the newest block, and 0 means the genesis.
@@ -141,8 +150,11 @@ class MemoryChain:
         if assembly.failures:
             raise assembly.failures[0].error
         bundle, execution = certify_solo(self.state, assembly.block, assembly.batch, self._signer), assembly.execution
-        self.state = execution.chain_after(bundle.block)
+        before, self.state = self.state.tree, execution.chain_after(bundle.block)
         self.blocks.append((bundle, execution.events, execution.receipts))
+        if self.rule_listeners and identify_rules(before) != identify_rules(self.state.tree):
+            for listener in self.rule_listeners:
+                listener()
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 
 from agentworld.chain import MemoryChain
+from agentworld.event_index import EventIndex
 from agentworld.views import cached_description
-from agentworld_client.description import description_of
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document, events_document, receipt_document
@@ -29,7 +29,7 @@ from agentworld_client.player_requests import (
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
 from agentworld_client.util.clock import unix_ms
-from agentworld_client.visibility import PlayerState, visible_events, visible_receipt
+from agentworld_client.visibility import PlayerState, read_own_rows, visible_receipt
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.block import block_hash_of
@@ -50,12 +50,17 @@ class MemoryGateway(GatewayClient):
     """
 
     is_in_process = True
-    """Tells the MCP server not to write to this world at times that depend on the real clock."""
+    """Tells the MCP server not to write to this world at times that depend on the real clock.
+
+    The server then also uses ``watching_rules``, the route ``own-rows``, and ``first`` and ``last`` for events.
+    """
 
     def __init__(self, chain: MemoryChain):
         super().__init__("http://localhost")  # this address is never contacted
         self._chain = chain
         self._waiting: list[tuple[ActionEnvelope, asyncio.Future[_Outcome]]] = []
+        self._registering = set[str]()  # the agents whose registration is waiting
+        self._events = EventIndex(chain)
 
     def __repr__(self) -> str:
         return f"<MemoryGateway of {self._chain.state.world_id!r}>"
@@ -71,6 +76,8 @@ class MemoryGateway(GatewayClient):
         return tuple([bundle for bundle, *_ in self._chain.blocks[start - 1 : start - 1 + limit]])
 
     async def block(self, block: str | int) -> BlockBundle:
+        if isinstance(block, int) and 1 <= block <= self._chain.state.height:
+            return self._chain.blocks[block - 1][0]
         for bundle, *_ in self._chain.blocks:
             if block in (bundle.block.height, str(bundle.block.height), block_hash_of(bundle.block)):
                 return bundle
@@ -98,7 +105,7 @@ class MemoryGateway(GatewayClient):
     async def _description(self) -> dict[str, Any]:
         state = self._chain.state
         head = {"height": state.height, "block_hash": state.block_hash, "state_root": state.state_root}
-        return {**head, **description_of(state.tree)}
+        return {**head, **document(cached_description(state.tree))}  # a copy, which the caller may change
 
     async def events(
         self,
@@ -138,6 +145,15 @@ class MemoryGateway(GatewayClient):
             description=await self._description(),
         )
 
+    @contextmanager
+    def watching_rules(self, listener: Callable[[], None]) -> Iterator[None]:
+        """Call ``listener`` after each block that may have changed the description of the world."""
+        self._chain.rule_listeners.append(listener)
+        try:
+            yield
+        finally:
+            self._chain.rule_listeners.remove(listener)
+
     async def _signed_request(
         self, agent: SigningAgent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
     ) -> dict[str, Any]:
@@ -150,7 +166,10 @@ class MemoryGateway(GatewayClient):
             )
         check_key(state.tree, requester)
         if route == "events":
-            return await self._visible_events(requester.agent_id, int(query["from"]), wait_s)
+            ends = (int(query["first"]), int(query["last"])) if "first" in query else None
+            return await self._visible_events(requester.agent_id, int(query["from"]), wait_s, ends)
+        if route == "own-rows":
+            return {"rows": read_own_rows(state.tree, cached_description(state.tree)["modules"], requester.agent_id)}
         players = PlayerState.of(state.tree, state.sandbox, cached_description(state.tree))
         if route == "rows":
             if not 1 <= (limit := int(query["limit"])) <= MAX_ROWS:
@@ -169,20 +188,24 @@ class MemoryGateway(GatewayClient):
                     return visible_receipt(receipt_document(receipt))
         raise unknown_action_error(action_id)
 
-    async def _visible_events(self, agent_id: str, start: int, wait_s: float) -> dict[str, Any]:
+    async def _visible_events(
+        self, agent_id: str, start: int, wait_s: float, ends: tuple[int, int] | None
+    ) -> dict[str, Any]:
         """Return a page of an agent's events, after waiting up to ``wait_s`` seconds for the first one."""
-        events: list[dict[str, Any]] = []
-        with suppress(TimeoutError):
-            async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
-                while True:
-                    last = min(self._chain.state.height, start + MAX_PAGE_BLOCKS - 1)
-                    async for block in self._blocks_with(EVERYTHING, start, last):
-                        events += visible_events(block, agent_id)
-                    start = max(start, last + 1)
-                    if events or wait_s <= 0 or start <= self._chain.state.height:
-                        break
-                    await self._wait_for_height(start)
-        return {"events": events, "next": start, "height": self._chain.state.height}
+        page = self._read_page(agent_id, start, ends)
+        if wait_s > 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
+                    while not page["events"] and page["next"] > page["height"]:
+                        await self._wait_for_height(page["next"])
+                        page = self._read_page(agent_id, page["next"], ends)
+        return page | {"height": self._chain.state.height}
+
+    def _read_page(self, agent_id: str, start: int, ends: tuple[int, int] | None) -> dict[str, Any]:
+        height = self._chain.state.height
+        stop = max(start, min(height + 1, start + MAX_PAGE_BLOCKS))
+        events, omitted = self._events.read(agent_id, range(max(start, 1), stop), ends=ends)
+        return {"events": events, "next": stop, "height": height} | ({"omitted": omitted} if omitted else {})
 
     async def _wait_for_height(self, height: int) -> None:
         while height > self._chain.state.height:
@@ -197,8 +220,8 @@ class MemoryGateway(GatewayClient):
         loop = asyncio.get_running_loop()
         registering = {
             action.actor_id
-            for action in (*[action for action, _ in self._waiting], *actions)
-            if action.action_kind == AGENT_REGISTER
+            for action in actions
+            if action.action_kind == AGENT_REGISTER or action.actor_id in self._registering
         }
         results: list[asyncio.Future[_Outcome]] = []
         for action in actions:
@@ -211,6 +234,8 @@ class MemoryGateway(GatewayClient):
             if not self._waiting:
                 loop.call_soon(loop.call_soon, self._commit)  # deferred twice, so that all ready tasks can submit first
             self._waiting.append((action, result))
+            if action.action_kind == AGENT_REGISTER:
+                self._registering.add(action.actor_id)
         responses = []
         for result in results:
             outcome = await result
@@ -222,6 +247,7 @@ class MemoryGateway(GatewayClient):
     def _commit(self) -> None:
         """Commit the queued actions, and pass each outcome to the task that waits for it."""
         waiting, self._waiting = self._waiting, []
+        self._registering.clear()
         outcomes: list[_Outcome]
         try:
             receipts = self._chain.commit([action for action, _ in waiting], time_ms=self._chain.state.time_ms)

@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld.chain import MemoryChain
+from agentworld.chain import MemoryChain, identify_rules
 from agentworld_client.description import description_of
 from agentworld_client.rule_failures import RuleFailure
 from agentworld_client.visibility import PlayerState
 from agentworld_core.bounded_dict import BoundedDict
-from agentworld_core.world.modules.module_table import ModuleTable, open_table
+from agentworld_core.world.modules.module_table import ModuleTable
 from agentworld_core.world.modules.views import VIEW_EVENT
 from agentworld_core.world.tree import Tree
 
 # A description is read from the code of all modules, which costs far more than a view.
-_descriptions: BoundedDict[ModuleTable | None, dict[str, Any]] = BoundedDict(max_size=16)
+_descriptions: BoundedDict[tuple[ModuleTable | None, int], dict[str, Any]] = BoundedDict(max_size=16)
 
 
 def cached_description(tree: Tree) -> Mapping[str, Any]:
     """Return the description of the world in a state. It is shared, so the caller must not change it."""
-    table = open_table(tree)
-    description = _descriptions.get(table)
+    rules = identify_rules(tree)
+    description = _descriptions.get(rules)
     if description is None:
-        description = _descriptions[table] = description_of(tree)
+        description = _descriptions[rules] = description_of(tree)
     return description
 
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
+from functools import lru_cache
+from itertools import chain, islice, product, repeat
 from typing import Any, Protocol
 
 from agentworld_client.description import description_of
@@ -39,7 +40,7 @@ MAX_SCANNED_ENTRIES = 4096
 """The number of state entries that one request for rows examines, including the hidden ones that it skips."""
 
 _MAX_NEIGHBOR_CANDIDATES = 256
-_NEIGHBOR_RINGS = 4
+_NEIGHBOR_CELLS = sorted(product(range(-4, 5), repeat=2), key=lambda offset: math.hypot(*offset))
 # For each built-in event that a player can see, the fields that name the agents who see it.
 _OWNER_FIELDS = {
     "agent.registered": ("agent_id",),
@@ -103,8 +104,8 @@ def visible_events(block: Mapping[str, Any], agent_id: str) -> list[dict[str, An
     actors = actors_of(block)
     visible: list[dict[str, Any]] = []
     for event in block["events"]:
-        payload = _visible_payload(event["kind"], event["payload"], agent_id)
-        if payload is not None:
+        audience, payload = disclose(event["kind"], event["payload"])
+        if audience is None or agent_id in audience:
             visible.append(
                 {
                     "event_id": len(visible) + 1,
@@ -117,20 +118,16 @@ def visible_events(block: Mapping[str, Any], agent_id: str) -> list[dict[str, An
     return visible
 
 
-def _visible_payload(kind: str, payload: dict[str, Any], agent_id: str) -> dict[str, Any] | None:
-    """Return the part of an event's payload that an agent may see, or None if the event is hidden from the agent."""
+def disclose(kind: str, payload: dict[str, Any]) -> tuple[list[Any] | None, dict[str, Any]]:
+    """Return the agents that may see an event, or None if all may, and the part of its payload that they see."""
     if kind == MODULE_EMITTED:
-        audience = audience_of(payload["payload"])
-        if audience is not None and agent_id not in audience:
-            return None
-        return {name: payload[name] for name in ("module_id", "kind", "payload")}
-    if not any(payload.get(name) == agent_id for name in _OWNER_FIELDS.get(kind, ())):
-        return None
-    if is_about_seal(kind, payload):
-        return None
+        return audience_of(payload["payload"]), {name: payload[name] for name in ("module_id", "kind", "payload")}
+    if kind not in _OWNER_FIELDS or is_about_seal(kind, payload):
+        return [], {}
+    owners = [payload.get(name) for name in _OWNER_FIELDS[kind]]
     if kind == "action.rejected":
-        return {**payload, "reason": _visible_reason(payload["code"], payload["reason"])}
-    return dict(payload)
+        return owners, {**payload, "reason": _visible_reason(payload["code"], payload["reason"])}
+    return owners, dict(payload)
 
 
 def _visible_reason(code: str, reason: str) -> str:
@@ -212,12 +209,30 @@ def _hides_others(modules: Mapping[str, Mapping[str, Any]]) -> bool:
     return any(module.get("view") for module in modules.values())
 
 
+@lru_cache(maxsize=4096)
+def _parse_neighbor(entry: tuple[bytes, bytes]) -> tuple[str, tuple[int, ...]]:
+    """Return the id and the position in an entry of the spatial index, which the views of many agents read."""
+    key, data = entry
+    position: Any = decode_value(data)
+    return key.decode().rpartition("/")[2], tuple(position)
+
+
 class StateEntries(Protocol):
     """The part of ``Tree`` that ``PlayerState`` reads."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
     def items(self, prefix: bytes = b"", *, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]: ...
+
+
+def read_own_rows(tree: StateEntries, modules: Mapping[str, Mapping[str, Any]], agent_id: str) -> dict[str, Any]:
+    """Return the ``rows`` of an agent's view: the row under its id in each table that it can read."""
+    rows = {}
+    for name, prefix in _module_table_prefixes(modules).items():
+        data = tree.get((prefix + agent_id).encode())
+        if data is not None and (row := decode_value(data)) is not None:
+            rows[name] = document(row)
+    return rows
 
 
 class PlayerState:
@@ -266,9 +281,6 @@ class PlayerState:
             except CallFailed as error:
                 failed_views.append(module_id)
                 self.failures[module_id] = " ".join(f"{error.reason_code}: {error.text or error.message}".split())
-        own_rows = {
-            name: self._value(prefix + agent_id) for name, prefix in _module_table_prefixes(self._modules).items()
-        }
         resources = f"resource/{agent_id}/"
         return {
             "agent": agent_id,
@@ -280,7 +292,7 @@ class PlayerState:
             "views": views,
             "failed_views": failed_views,
             "states": {module_id: state for module_id, state in states.items() if state is not None},
-            "rows": {name: document(row) for name, row in own_rows.items() if row is not None},
+            "rows": read_own_rows(self._tree, self._modules, agent_id),
             "tables": [*_table_prefixes(self._modules, agent_id)],
             "others": None if agent is None or self._hides_others else self._describe_others(agent_id, agent),
         }
@@ -348,18 +360,18 @@ class PlayerState:
         count = len(positions) if total is None else total["count"]
         positions.pop(agent_id, None)
         origin: Any = agent.position
-        nearest = sorted(positions, key=lambda name: (math.dist(positions[name], origin), name))[:NEAREST_AGENTS]
+        distances = map(math.dist, positions.values(), repeat(tuple(origin)))
+        nearest = sorted(zip(distances, positions, strict=True))[:NEAREST_AGENTS]
         return {
             "count": count - (not agent.helper),
-            "nearest": [{"id": name, "position": positions[name]} for name in nearest],
+            "nearest": [{"id": name, "position": [*positions[name]]} for _, name in nearest],
         }
 
     def _scan_around(self, position: Any) -> Iterator[tuple[str, Any]]:
         """Yield the id and position of the agents in the cells of the spatial index around a position, inner first."""
-        offsets = range(-_NEIGHBOR_RINGS, _NEIGHBOR_RINGS + 1)
-        for dx, dy in sorted(((dx, dy) for dx in offsets for dy in offsets), key=lambda offset: math.hypot(*offset)):
-            cell = NearRecord.cell([position[0] + (dx << CELL_BITS), position[1] + (dy << CELL_BITS)])
-            yield from self._scan(f"near/{cell}/", "", "")
+        x, y = position
+        cells = (NearRecord.cell([x + (dx << CELL_BITS), y + (dy << CELL_BITS)]) for dx, dy in _NEIGHBOR_CELLS)
+        return map(_parse_neighbor, chain.from_iterable(self._tree.items(f"near/{cell}/".encode()) for cell in cells))
 
     def _scan(self, table: str, prefix: str, after: str) -> Iterator[tuple[str, Any]]:
         """Yield the entries under the state key prefix ``table`` as (rest of the key, decoded value)."""

@@ -17,6 +17,7 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.json_format import document
+from agentworld_client.mcp.in_process import is_in_process
 from agentworld_client.mcp.quoting import describe_event, describe_rules, quoted, quoted_in_full
 from agentworld_client.mcp.reading import BUILT_IN_TABLES, EVENTS, describe_failed_view, read_page
 from agentworld_client.mcp.unread import Backlog, UnreadEvents, position_of
@@ -121,10 +122,16 @@ class Player:
     async def _catch_up(self) -> None:
         await self._unread.catch_up(lambda event: self.take(event, self.me.id if event.caused_by else None))
 
-    async def _observe(self) -> dict[str, Any] | None:
-        """Read the new events and return the agent's view, or None if the agent has never been registered."""
+    async def _observe(self, *, only_rows: bool = False) -> dict[str, Any] | None:
+        """Read the new events and return the agent's view, or None if the agent has never been registered.
+
+        With ``only_rows``, the other parts of the view may be missing. Their cost grows with the number of agents.
+        """
         try:
-            view = await self.me.player.view()
+            if only_rows and is_in_process(self.me.client):
+                view = await self.me.client.player_request(self.me.agent, "own-rows")
+            else:
+                view = await self.me.player.view()
         except AgentWorldError as error:
             if is_unregistered(error):
                 return None
@@ -290,7 +297,7 @@ class Player:
         """Return the lines for the events that an action has caused, and the number of its events that stay unread."""
         unread = self._unread
         async with unread.lock:
-            view = await self._observe()
+            view = await self._observe(only_rows=True)
             if view is not None and self._shown_view is not None:
                 self._shown_view["rows"] = view["rows"]  # the agent's own change of its row must not end a wait
             if unread.own.unbuffered or unread.next_height <= receipt.height:

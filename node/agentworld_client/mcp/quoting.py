@@ -7,6 +7,7 @@ written therefore always appears in quotes on a single line, and all text outsid
 from __future__ import annotations
 
 import json
+import re
 import sys
 import unicodedata
 from collections.abc import Mapping
@@ -18,6 +19,7 @@ from agentworld_client.events import Event
 VALUE_CHARACTERS = 120
 """The default length to which ``quoted`` shortens a value."""
 
+_NEEDS_ESCAPING = re.compile(r'[^ -~]|["<\\]')
 _QUOTE_LIKE = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
 _INVISIBLE = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
 """Words in the Unicode names of characters that Python considers printable, although they are invisible."""
@@ -30,6 +32,8 @@ def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
     not drop it.
     """
     if isinstance(value, str):
+        if len(value) <= max(room, 64) and not _NEEDS_ESCAPING.search(value):
+            return f'"{value}"'
         text = ""
         for character in value:
             if len(text) >= max(room, 64):  # never truncate an id
@@ -37,7 +41,7 @@ def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
             text += _escaped(character)
         return f'"{text}"'
     if not isinstance(value, dict | list):
-        return json.dumps(value)
+        return str(value) if type(value) is int else json.dumps(value)
     is_map, parts = isinstance(value, dict), list[str]()
     for item in sorted(value, key=lambda name: name != first) if is_map else value:
         if room <= 0:

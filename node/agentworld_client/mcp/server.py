@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import hmac
+import json
 import logging
 import socket
 import threading
@@ -31,6 +32,7 @@ from mcp.types import CallToolResult, ListToolsResult, TextContent, Tool, ToolAn
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown, is_denied
 from agentworld_client.mcp.http_guard import HttpGuard
+from agentworld_client.mcp.in_process import is_in_process
 from agentworld_client.mcp.notes import build_note
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, Player
 from agentworld_client.mcp.quoting import quoted_in_full
@@ -48,6 +50,7 @@ from agentworld_core.errors import (
     Busy,
     InvalidField,
     MalformedEncoding,
+    NotAvailable,
     Paused,
     RateLimited,
     StateFull,
@@ -69,7 +72,7 @@ SEAL_SECONDS = 60
 # A request that takes this many seconds may be held by a pause. Some clients give up on a call after five seconds.
 _PAUSE_CHECK_SECONDS = 1.5
 _LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
-_OUTAGES = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable)
+_FAULTS = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable, RuleFailed)
 _INVALID_CODES = (InvalidField.code, MalformedEncoding.code, TooLarge.code, Unsupported.code)
 _WORLD_FAULT_CODES = (RuleFailed.code, Busy.code, RateLimited.code, StateFull.code)
 _LOCKOUTS = {
@@ -132,7 +135,7 @@ class WorldServer(Server[Any]):
         self._queued = {name: set[asyncio.Task[None]]() for name in watch.players}  # actions held by a pause
         self._joining = joining
         self._rule_failure: RuleFailed | None = None
-        self._is_in_process: bool = getattr(watch.client, "is_in_process", False)
+        self._is_in_process = is_in_process(watch.client)
         self._is_closed = False
         self.url: str | None = None
         """The address for clients, if ``serving`` was given a port."""
@@ -159,7 +162,7 @@ class WorldServer(Server[Any]):
         answer: object = None,
         usage: object = None,
         error: BaseException | str | None = None,
-        failure: Literal["invalid", "refused", "timeout", "error"] | None = None,
+        failure: Literal["invalid", "refused", "timeout", "error", "truncated", "filtered"] | None = None,
         model: str | None = None,
         **details: object,
     ) -> None:
@@ -175,14 +178,44 @@ class WorldServer(Server[Any]):
         API keys are removed from the note. Raises InvalidField if the agent has no open transcript, or if a value
         cannot be stored. The manual is docs/guides/llm-agents.md.
         """
-        if agent not in self._watch.players:
-            remedy = f"pass one of the IDs {', '.join(self._watch.players)}"
-            raise InvalidField("is not an agent of this server", field="agent", value=agent, remedy=remedy)
+        self._check_agent(agent)
         if agent not in self._records or self._is_closed:
             remedy = "add notes inside `async with serving(..., record=DIRECTORY)`"
             raise InvalidField("has no open transcript", field="agent", value=agent, remedy=remedy)
         fields = {"model": model, "messages": messages, "answer": answer, "usage": usage, "error": error}
         self._records[agent].write(note=build_note({**details, **fields, "failure": failure}))
+
+    async def list_tools_as(self, agent: str) -> list[Tool]:
+        """Return and record the tools, as if the agent's MCP client had listed them."""
+        self._check_caller(agent)
+        return await self._offer_tools(agent, self._listed.get(agent, (None, None))[1])
+
+    async def call_tool_as(self, agent: str, tool: str, arguments: dict[str, Any] | None = None) -> str:
+        """Call a tool as if the agent's MCP client had, and return the answer, which may be a refusal.
+
+        An outage of the world, or a rule that fails in a strict world, is recorded and then raised. Raises InvalidField
+        if the arguments are not JSON.
+        """
+        self._check_caller(agent)
+        arguments = _copy_arguments(arguments or {})
+        await asyncio.sleep(0)  # a series of looks would otherwise never let other tasks run
+        await self._settle(agent)
+        # A call in an in-process world waits for no other process, and must not expire while a laptop sleeps.
+        seconds = None if self._is_in_process else LONGEST_CALL
+        answer, error = await self._answer_call(agent, tool, arguments, seconds=seconds)
+        if isinstance(error, _FAULTS):
+            raise error
+        return answer
+
+    def _check_caller(self, agent: str) -> None:
+        self._check_agent(agent)
+        if self._is_closed:
+            raise NotAvailable("the server is closed", remedy="use its tools inside `async with serving(...)`")
+
+    def _check_agent(self, agent: str) -> None:
+        if agent not in self._watch.players:
+            remedy = f"pass one of the IDs {', '.join(self._watch.players)}"
+            raise InvalidField("is not an agent of this server", field="agent", value=agent, remedy=remedy)
 
     def create_initialization_options(self, *_: Any, **__: Any) -> Any:
         """Return the initialization options, which tell older MCP clients that the tool list may change."""
@@ -280,18 +313,21 @@ class WorldServer(Server[Any]):
         return next(iter(self._watch.players)) if ctx.request is None else str(ctx.request.user.username)
 
     async def _list_tools(self, ctx: Any, _params: Any) -> ListToolsResult:
-        name = self._caller(ctx)
+        # Clients of later MCP revisions have no session. They subscribe to notifications instead.
+        session = ctx.session if ctx.protocol_version < "2026-07-28" else None
+        return ListToolsResult(tools=await self._offer_tools(self._caller(ctx), session))
+
+    async def _offer_tools(self, name: str, session: Any) -> list[Tool]:
         await self._settle(name)
         await self._rules_changed()
         tools = _publish(self._tools)
         if self._listed.get(name, (None,))[0] is not self._tools:
             self._record(name, tools=[tool.model_dump(by_alias=True, exclude_none=True) for tool in tools])
-        # Clients of later MCP revisions have no session. They subscribe to notifications instead.
-        self._listed[name] = self._tools, ctx.session if ctx.protocol_version < "2026-07-28" else None
-        return ListToolsResult(tools=tools)
+        self._listed[name] = self._tools, session
+        return tools
 
     async def _settle(self, name: str) -> None:
-        """In an in-process world, do the work of the background tasks now: clear the mailbox, and read the height.
+        """In an in-process world, do the work of the background tasks now: clear the mailbox, and follow the world.
 
         Otherwise the blocks and the transcript would depend on how long the program waits between two calls, and a
         rerun without the model would end with another state root.
@@ -299,6 +335,7 @@ class WorldServer(Server[Any]):
         if self._is_in_process:
             await _attempt(self._watch.players[name].tidy)
             await _attempt(self._watch.refresh)
+            await self._rules_changed()
 
     def _record(self, name: str, **entry: Any) -> None:
         """Append an entry to the agent's transcript, if it has one."""
@@ -310,18 +347,26 @@ class WorldServer(Server[Any]):
     async def _call_tool(self, ctx: Any, params: Any) -> CallToolResult:
         """Handle ``tools/call``. Errors are returned as the tool's result, so that the model can react to them."""
         name, arguments = self._caller(ctx), params.arguments or {}
+        answer, error = await self._answer_call(name, params.name, arguments, seconds=LONGEST_CALL)
+        is_error = isinstance(error, _FAULTS) if self._refusals_as_results else error is not None
+        return CallToolResult(content=[TextContent(type="text", text=answer)], is_error=is_error)
+
+    async def _answer_call(
+        self, name: str, tool: str, arguments: dict[str, Any], *, seconds: float | None
+    ) -> tuple[str, Exception | None]:
+        """Run and record an agent's call within ``seconds``. Return the answer, and the error that it explains."""
         if self._limiter is not None and not self._limiter.take(name, now_ms=monotonic_ms()):
             answer = f"Not done: rate limit exceeded (tool calls per second: {self._limiter.limit.per_second})."
-            return _text_result(answer, is_error=not self._refusals_as_results)
-        entry: dict[str, Any] = {"tool": params.name, "arguments": arguments, "answer": None, "error": True}
-        is_error = False
+            return answer, RateLimited(answer)
+        entry: dict[str, Any] = {"tool": tool, "arguments": arguments, "answer": None, "error": True}
+        cause: Exception | None = None
         try:
-            async with asyncio.timeout(LONGEST_CALL):
-                entry |= await self._run_tool(self._watch.players[name], params.name, arguments) | {"error": False}
+            async with asyncio.timeout(seconds):
+                entry |= await self._run_tool(self._watch.players[name], tool, arguments) | {"error": False}
                 await self._settle(name)
         except (AgentWorldError, TimeoutError) as error:
             entry |= {"answer": _explain(error, self._watch.offered), "failure": _classify(error)}
-            is_error = isinstance(error, (*_OUTAGES, RuleFailed)) or not self._refusals_as_results
+            cause = error
             if isinstance(error, RuleFailed) and self._rule_failure is None:
                 # Only the model sees the error of a tool, and it would continue. So close() raises it for the program.
                 log.warning("a rule failed in strict mode: %s", error)
@@ -333,7 +378,7 @@ class WorldServer(Server[Any]):
             if entry["answer"] and self._listed.get(name, (self._tools,))[0] is not self._tools:
                 entry["answer"] += "\nThe rules have changed. List the tools again."
             self._record(name, **entry)
-        return _text_result(entry["answer"], is_error=is_error)
+        return entry["answer"], cause
 
     async def _run_tool(self, player: Player, tool: str, arguments: dict[str, Any]) -> dict[str, Any]:
         """Run a tool and return the fields of its transcript entry: ``answer`` and, if there was one, ``action``."""
@@ -445,6 +490,15 @@ def url_of(listening: socket.socket) -> str:
     return f"http://[{host}]:{port}/mcp" if ":" in host else f"http://{host}:{port}/mcp"
 
 
+def _copy_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments as MCP would deliver them. Other values could be committed, but not recorded."""
+    try:
+        return {**json.loads(json.dumps(arguments, allow_nan=False, ensure_ascii=False).encode())}
+    except (TypeError, ValueError, RecursionError) as error:
+        remedy = "pass a dict of texts, finite numbers, lists and dicts"
+        raise InvalidField(f"must be a JSON object: {error}", field="arguments", remedy=remedy) from None
+
+
 def _explain(error: Exception, offered: Collection[str]) -> str:
     """Return the answer that tells a model why its call was not done. It names only ``offered`` tools."""
     if isinstance(error, Paused):  # raised in this module, so it holds no text of other agents
@@ -507,10 +561,6 @@ async def _cancel(*tasks: asyncio.Task[Any]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _text_result(text: str, *, is_error: bool) -> CallToolResult:
-    return CallToolResult(content=[TextContent(type="text", text=text)], is_error=is_error)
 
 
 async def _await_all(work: Sequence[Awaitable[None]]) -> None:
@@ -583,7 +633,7 @@ async def serving(
     """
     if isinstance(tools, str):
         raise InvalidField("must be a list", field="tools", value=tools, remedy='write it as ["look", "town_*"]')
-    watch, records = WorldWatch(agents), dict[str, Transcript]()
+    watch, records = WorldWatch(agents, on_demand=True), dict[str, Transcript]()
     async with AsyncExitStack() as stack:
 
         async def join() -> None:
@@ -605,6 +655,8 @@ async def serving(
         header: dict[str, Any] = {"height": watch.height, "model": model, "instructions": toolset.build_instructions()}
         if toolset.selection is not None:
             header["tool_selection"] = toolset.selection
+        for transcript in records.values():  # a second run of the program must fail before it writes to any file
+            transcript.claim()
         await _await_all([transcript.resume(**header) for transcript in records.values()])
         joining = asyncio.create_task(join())
         stack.push_async_callback(_cancel, joining)

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -34,12 +33,12 @@ from agentworld_client.audit.history import chain_at
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
+from agentworld_client.mcp.in_process import is_in_process
+from agentworld_client.mcp.transcript_file import TranscriptFile
 from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
-from agentworld_client.util.file_locks import lock_file
 from agentworld_client.util.files import sync_file
-from agentworld_client.util.os_errors import reason_of
 from agentworld_client.util.own_files import list_own
 from agentworld_client.visibility import SEAL_TABLE
 from agentworld_core.codec import Value, decode_value
@@ -70,21 +69,18 @@ class Transcript:
 
     def __init__(self, path: Path, me: ConnectedAgent):
         self.path, self._agent = path, me
-        try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            self._file = open(path, "a+b", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
-        except OSError as error:
-            message, remedy = (
-                f"cannot be written: {reason_of(error)}",
-                "specify a directory, which will hold one transcript file per agent",
-            )
-            raise InvalidField(message, field="record", value=path, remedy=remedy) from None
+        self._is_in_process = is_in_process(me.client)
+        self._file = TranscriptFile(path, is_in_process=self._is_in_process)
         self._hash = blake3()
         self._lines = 0
         self._sealed_lines = 0
         self._seal_id = ""
         self._seal_lock = asyncio.Lock()  # two concurrent seals would both try to create the object
         self._write_lock = threading.Lock()  # a program may add notes from the thread that calls its model
+
+    def claim(self) -> None:
+        """Become the file's only writer. Raises InvalidField if another program has locked it."""
+        self._file.claim()
 
     async def begin(self, **facts: Any) -> None:
         """Start a run: write a header line with ``facts``, and then record the file's hash in the ledger.
@@ -100,12 +96,7 @@ class Transcript:
         An existing file is first verified against its hash in the ledger, and HashMismatch is raised if it differs.
         Raises InvalidField if another program has locked the file, or if it belongs to another agent.
         """
-        try:
-            lock_file(self._file.fileno(), wait=False)
-        except BlockingIOError:
-            raise InvalidField(
-                "is locked by another process", field=str(self.path), remedy="stop that process first"
-            ) from None
+        self.claim()
         world = _name_world(await identify_world(self._agent.client))
         facts = {"agent": self._agent.id, **world, **facts}
         if self.path.stat().st_size:
@@ -118,16 +109,20 @@ class Transcript:
             self._seal_id = header["object"]
             sealed = _verify_seal(self.path, header, await self._read_own_seal())
             self._sealed_lines = 0 if sealed is None else sealed["lines"]
-            self._file.seek(0)
-            for line in self._file:
-                if not line.endswith(b"\n"):  # a partial line, left by a killed process
-                    self._file.truncate(self._file.tell() - len(line))
-                    break
-                self._hash_line(line)
+            self._hash_existing_lines()
         else:
             # The id is derived from the private key, so that no other agent can predict it and create the object first.
             self._seal_id = SEAL_PREFIX + content_id(self._agent.agent.signer.pem() + json.dumps(facts).encode())[:24]
         self.write(object=self._seal_id, **facts)
+
+    def _hash_existing_lines(self) -> None:
+        with self._file.opened() as file:
+            file.seek(0)
+            for line in file:
+                if not line.endswith(b"\n"):  # a partial line, left by a killed process
+                    file.truncate(file.tell() - len(line))
+                    break
+                self._hash_line(line)
 
     async def _read_own_seal(self) -> Any:
         """Return the object that seals this transcript, or None if the agent has not created it yet."""
@@ -138,9 +133,9 @@ class Transcript:
     def write(self, **entry: Any) -> None:
         """Append one entry as a line of JSON."""
         line = json.dumps(entry).encode() + b"\n"
-        with self._write_lock:
-            self._file.write(line)
-            self._file.flush()
+        with self._write_lock, self._file.opened() as file:
+            file.write(line)
+            file.flush()
             self._hash_line(line)
 
     def _hash_line(self, line: bytes) -> None:
@@ -160,7 +155,7 @@ class Transcript:
             lines, digest = self._lines, self._hash.hexdigest()
         if lines > self._sealed_lines:
             data: Value = {"lines": lines, "hash": digest}
-            await asyncio.to_thread(sync_file, self._file.fileno())
+            await self._sync()
             try:
                 await self._agent.act(
                     OBJECT_UPDATE if self._sealed_lines else OBJECT_CREATE, object_id=self._seal_id, data=data
@@ -169,6 +164,14 @@ class Transcript:
             except ActionNotTaken:
                 if (await self._agent.player.record())["status"] != "left":  # otherwise, seal when the agent returns
                     raise
+
+    async def _sync(self) -> None:
+        if self._is_in_process:  # with threads, the disk would decide the order of the seals, and so the state root
+            with self._write_lock, self._file.opened() as file:
+                sync_file(file.fileno())
+        else:
+            with self._file.opened() as file:
+                await asyncio.to_thread(sync_file, file.fileno())
 
     def close(self) -> None:
         """Close the file, which releases its lock. Call ``seal`` first to record its final hash in the ledger."""

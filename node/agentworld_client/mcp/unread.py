@@ -15,6 +15,7 @@ from typing import Any
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
 from agentworld_client.events import Event, concerned
+from agentworld_client.mcp.in_process import is_in_process
 from agentworld_client.mcp.quoting import describe_event
 from agentworld_core.world.events import ACTION_REJECTED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
 
@@ -41,9 +42,16 @@ def is_news(event: Event) -> bool:
     return event.kind not in _ROUTINE_KINDS
 
 
-async def fetch_events(me: ConnectedAgent, start: int) -> dict[str, Any]:
-    """Return a page of an agent's events. If the gateway has pruned the blocks, the page is empty and has ``loss``."""
+async def fetch_events(me: ConnectedAgent, start: int, *, public: int | None = None) -> dict[str, Any]:
+    """Return a page of an agent's events. If the gateway has pruned the blocks, the page is empty and has ``loss``.
+
+    With ``public``, the caller needs only that many events of the public backlog, and its last page. An in-process
+    world counts the others in ``omitted``. Otherwise each agent of a study would read the events of all agents.
+    """
     try:
+        if public is not None and is_in_process(me.client):
+            query = {"from": str(start), "first": str(public), "last": str(PAGE_EVENTS)}
+            return await me.client.player_request(me.agent, "events", query)
         return await me.player.events(start)
     except GatewayError as error:
         if error.first_height is None or error.first_height <= start:
@@ -55,7 +63,8 @@ async def fetch_events(me: ConnectedAgent, start: int) -> dict[str, Any]:
 class Backlog:
     """The unread events of one category, oldest first. Its length includes the events that are not buffered."""
 
-    def __init__(self) -> None:
+    def __init__(self, capacity: int = BUFFERED_EVENTS) -> None:
+        self.capacity = capacity
         self.buffer = deque[Event]()
         self.unbuffered = 0
         self.resume_at: Position = (0, 0)
@@ -68,7 +77,7 @@ class Backlog:
     def add(self, event: Event) -> None:
         """Append an event, or only count it if the buffer is full."""
         self._latest.append(event)
-        if not self.unbuffered and len(self.buffer) < BUFFERED_EVENTS:
+        if not self.unbuffered and len(self.buffer) < self.capacity:
             self.buffer.append(event)
             return
         if not self.unbuffered:
@@ -96,7 +105,9 @@ class UnreadEvents:
 
     def __init__(self, me: ConnectedAgent):
         self._me = me
-        self.messages, self.own, self.personal, self.public = Backlog(), Backlog(), Backlog(), Backlog()
+        self.messages, self.own, self.personal = Backlog(), Backlog(), Backlog()
+        # Reading ahead saves requests. In an in-process world, it would only cost memory for each agent.
+        self.public = Backlog(PAGE_EVENTS if is_in_process(me.client) else BUFFERED_EVENTS)
         self.lock = asyncio.Lock()
         self.next_height = 1
         """The first block that the cursor has not read."""
@@ -124,11 +135,14 @@ class UnreadEvents:
     async def catch_up(self, take: Callable[[Event], None]) -> None:
         """Move the cursor to the latest block, and pass each event on the way to ``take``."""
         for _ in range(MAX_REQUESTS):
-            page = await fetch_events(self._me, self.next_height)
+            # The first event that does not fit in the buffer is needed too, because reading resumes there.
+            needed = 0 if self.public.unbuffered else self.public.capacity - len(self.public.buffer) + 1
+            page = await fetch_events(self._me, self.next_height, public=needed)
             if "loss" in page:
                 self.losses.append(page["loss"])
             for event in page["events"]:
                 take(Event.from_json(event))
+            self.public.unbuffered += page.get("omitted", 0)
             self.next_height = max(self.next_height, page["next"])  # another gateway may lag behind the last one
             self.is_behind = page["next"] <= page["height"]
             if not self.is_behind:
@@ -139,7 +153,9 @@ class UnreadEvents:
         for _ in range(MAX_REQUESTS):
             if not backlog.unbuffered or len(backlog.buffer) >= PAGE_EVENTS:
                 return
-            page = await fetch_events(self._me, backlog.resume_at[0])
+            height, number = backlog.resume_at
+            needed = number + backlog.capacity + 1 if backlog is self.public else 0
+            page = await fetch_events(self._me, height, public=needed)
             if "loss" in page:  # it is unknown how many of the counted events are left
                 self.losses.append(f"{page['loss']} {backlog.unbuffered} unread events or messages were skipped.")
                 backlog.unbuffered = 0
@@ -148,7 +164,7 @@ class UnreadEvents:
             for event in map(Event.from_json, page["events"]):
                 if position_of(event) < backlog.resume_at or self.backlog_of(event) is not backlog:
                     continue
-                if not backlog.unbuffered or len(backlog.buffer) >= BUFFERED_EVENTS:
+                if not backlog.unbuffered or len(backlog.buffer) >= backlog.capacity:
                     resume_at = position_of(event)
                     break
                 backlog.buffer.append(event)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import suppress
-from itertools import dropwhile, repeat
+from contextlib import nullcontext, suppress
+from itertools import chain, dropwhile, islice, repeat
 from typing import Any
 
 from agentworld_client.agent import ConnectedAgent
@@ -27,9 +27,12 @@ class WorldWatch:
 
     It holds no state of the world. Each player reads its own view and events on demand, with requests that its key
     signs. All agents must use the same client.
+
+    An in-process world may have a watch for each of its agents, and a block must not wake them all. With ``on_demand``,
+    its blocks are therefore followed only during ``until``. Otherwise, only a change of the rules causes a refresh.
     """
 
-    def __init__(self, agents: Sequence[ConnectedAgent]):
+    def __init__(self, agents: Sequence[ConnectedAgent], *, on_demand: bool = False):
         self.client = agents[0].client
         self.players = {agent.id: Player(agent, self) for agent in agents}
         self.height = self.rules = 0
@@ -41,6 +44,8 @@ class WorldWatch:
         self.waiting = 0
         """The number of calls of the tool ``wait`` that are in progress."""
         self._updated = asyncio.Condition()
+        self._watching_rules = getattr(self.client, "watching_rules", None) if on_demand else None
+        self._is_needed, self._waiters = asyncio.Event(), 0
 
     async def start(self) -> None:
         """Load the description and the mailboxes, and then register the new agents."""
@@ -76,7 +81,9 @@ class WorldWatch:
             return repeat((0, 0))  # registering explains the error better
         if record["rules"] < ROWS:  # older worlds do not count their agents, so all start at the origin
             return repeat((0, 0))
-        return dropwhile(lambda spot: [*spot] != record["start_position"], start_positions(AgentCount(), 0, 0))
+        x, y = record["start_position"]
+        spiral = dropwhile(lambda spot: spot != (x, y), start_positions(AgentCount(), 0, 0))
+        return chain([(x, y)], islice(spiral, 1, None))  # a single agent does not search the spiral
 
     async def refresh(self, *, wait_s: int = 0) -> bool:
         """Update the height and the description, and return whether the world is paused.
@@ -109,12 +116,15 @@ class WorldWatch:
         Raises WrongWorld if the gateway starts to serve a different world, and GatewayError if it denies access.
         A rejected token from a file counts as an outage, because the next token may only be late.
         """
+        self._is_needed.set()  # the rules may have changed since the last refresh
+        with nullcontext() if self._watching_rules is None else self._watching_rules(self._is_needed.set):
+            await self._follow(changed)
+
+    async def _follow(self, changed: Callable[[], Awaitable[None]]) -> None:
         reported, is_down = self.description, False
         while True:
             try:
-                if self.rules < MAILBOX_EVICTION:
-                    await self._make_room_in_mailboxes()
-                await self.refresh(wait_s=_LONG_POLL_SECONDS)
+                await self._refresh_when_due()
                 is_down = False
             except (GatewayError, GatewayUnreachable) as error:
                 has_token_file = self.client._transport.has_token_file  # noqa: SLF001 - not public API
@@ -128,6 +138,16 @@ class WorldWatch:
             if self.description is not reported:
                 reported = self.description
                 await changed()
+
+    async def _refresh_when_due(self) -> None:
+        if self.rules < MAILBOX_EVICTION:
+            await self._make_room_in_mailboxes()
+        elif self._watching_rules is not None and not self._waiters:
+            await self._is_needed.wait()
+            self._is_needed.clear()
+            await self.refresh()
+            return
+        await self.refresh(wait_s=_LONG_POLL_SECONDS)
 
     async def _make_room_in_mailboxes(self) -> None:
         """Keep the mailboxes from filling up, because in older protocol versions they then refuse new messages."""
@@ -145,6 +165,11 @@ class WorldWatch:
 
     async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
         """Wait until the condition ``holds`` is true, or for at most ``seconds``. It is checked after each block."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds), self._updated:
-                await self._updated.wait_for(holds)
+        self._waiters += 1
+        self._is_needed.set()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds), self._updated:
+                    await self._updated.wait_for(holds)
+        finally:
+            self._waiters -= 1

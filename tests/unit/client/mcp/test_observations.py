@@ -240,10 +240,10 @@ async def test_events_stay_unread_after_a_failed_look(create_world, monkeypatch)
 async def test_pruned_events_are_reported_and_later_ones_are_shown(create_world, monkeypatch):
     world, read_events = create_world(), MemoryGateway._visible_events
 
-    async def pruned(gateway, agent_id, start, wait_s):
+    async def pruned(gateway, agent_id, start, *rest):
         if start < 4:
             raise GatewayError(HistoryPruned(start, first_height=4).as_dict(), status=404)
-        return await read_events(gateway, agent_id, start, wait_s)
+        return await read_events(gateway, agent_id, start, *rest)
 
     async with playing(world) as call:
         for text in ("pruned", "kept"):
