@@ -24,7 +24,20 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import consensus, debugging, failover, fleet, greedy, joining, mesa_peer, release, tls, town, wan
+from tests.bench import (
+    consensus,
+    debugging,
+    failover,
+    fleet,
+    greedy,
+    joining,
+    mesa_peer,
+    release,
+    study,
+    tls,
+    town,
+    wan,
+)
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
@@ -43,6 +56,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "join": joining.measure_join,
     "debug": debugging.measure_debug,
     "mesa": mesa_peer.compare_with_mesa,
+    "study": study.measure_study,
     "fleet": fleet.measure_fleet,
 }
 ONLY_BY_NAME = ("memory",)  # takes an hour
