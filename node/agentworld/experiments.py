@@ -5,10 +5,8 @@ from __future__ import annotations
 import copy
 import itertools
 import logging
-import multiprocessing
 from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
-from concurrent.futures import Executor, ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from concurrent.futures import Executor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -17,8 +15,12 @@ from agentworld.collecting import DataCollector
 from agentworld.failures import warn
 from agentworld.progress import progress_bar
 from agentworld.sweeps.keys import compute_keys
+from agentworld.sweeps.memory import Memory
+from agentworld.sweeps.pool import WorkerPool, is_pool_failure
+from agentworld.sweeps.recording import record_sweep
 from agentworld.sweeps.results import ResultDirectory
 from agentworld.sweeps.runs import Result, Runner
+from agentworld.sweeps.versions import Versions
 from agentworld_client.util.columns import merge_columns
 from agentworld_client.util.text import listing
 
@@ -28,10 +30,6 @@ log = logging.getLogger(__name__)
 
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
-_BROKEN_POOL_MESSAGE = """a worker process exited before it finished its run. Each worker imports the model, so:
-- in a notebook, move the model to a file, such as model.py, and import it from there;
-- in a script, call batch_run inside the block: if __name__ == "__main__":
-- otherwise, the machine may be out of memory: use fewer processes."""
 
 
 def batch_run(
@@ -59,13 +57,18 @@ def batch_run(
       these seeds, so each iteration then repeats the same run.
     - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
       in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
+      If a worker dies, a new one repeats its run. A run that loses three workers fails with BrokenProcessPool. The
+      workers end with this process.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
       are the same. Its workers get the rule files from this process. Threads help only if the model waits for a remote
       service. Several threads can fork the same world, but only one may act in each world.
     - ``progress``: show a progress bar with the number of finished runs. See ``progress_bar``.
     - ``results``: a directory that keeps each finished run. A run is skipped if the directory has its result for the
-      same seed, parameters and code; docs/guides/experiments.md lists the code that is covered. Delete the directory
-      to repeat all runs. ValueError is raised if the model or a parameter has state that cannot be compared.
+      same seed, parameters, code and data; docs/reference/sweeps.md lists the inputs that are covered. Delete the
+      directory to repeat all runs. ValueError is raised if the model or a parameter has state that cannot be compared.
+
+    All runs use the same version of a rule file. RuntimeError is raised if a data file or a module differs between
+    runs.
 
     Each row includes its run's seed and parameters. If a result has the same name as one of these but a different
     value, the hidden column is added with the prefix ``run_``.
@@ -88,18 +91,20 @@ def batch_run(
         for chosen in itertools.product(*choices)
         for seed in range(iterations)
     ]
-    keys = None if results is None else compute_keys(model, runs)
-    directory = None if results is None or keys is None else ResultDirectory(Path(results), keys)
     with ExitStack() as stack:
+        memory = Memory(model)
+        keys = [] if results is None else compute_keys(memory, runs)
+        recorder = stack.enter_context(record_sweep(memory))
+        versions = Versions(recorder, keeps_results=results is not None)
+        directory = None if results is None else ResultDirectory(Path(results), keys, versions=versions)
         if number_processes != 1:
-            # Spawn fresh interpreters, because forking is unsafe if this process has threads.
-            executor = stack.enter_context(ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")))
-        runner = Runner(model, executor, {} if keys is None else keys.versions)
+            executor = stack.enter_context(WorkerPool(number_processes))
+        runner = Runner(model, executor, recorder=recorder, versions=versions)
         stack.callback(runner.cancel)
         outcomes = _list_outcomes(runs, runner, directory)
         if progress:
             outcomes = progress_bar(outcomes, "runs", total=len(runs))
-        return _gather(runs, outcomes, has_own_pool=number_processes != 1)
+        return _gather(runs, outcomes)
 
 
 def _list_choices(name: str, value: Any) -> list[Any]:
@@ -137,27 +142,26 @@ def _list_outcomes(
                 saved = error
             yield number, saved
 
+    kept = directory.load() if directory else {}
+    yield from kept.items()
     for number, run in enumerate(runs):
-        if directory and (kept := directory.load(number)):
-            yield number, kept
-        else:
+        if number not in kept:
             runner.start(number, run)
         yield from collect(wait=False)
     yield from collect(wait=True)
 
 
-def _gather(
-    runs: list[dict[str, Any]], outcomes: Iterable[tuple[int, Result | Exception]], *, has_own_pool: bool
-) -> list[dict[str, Any]]:
+def _gather(runs: list[dict[str, Any]], outcomes: Iterable[tuple[int, Result | Exception]]) -> list[dict[str, Any]]:
     """Return the rows of all runs. Any error, including KeyboardInterrupt, gets the rows so far as an attribute."""
     finished: dict[int, Result] = {}
     errors: dict[int, Exception] = {}
     try:
         for number, outcome in outcomes:
             if isinstance(outcome, Result):
+                outcome.usage.inputs.clear()  # those of thousands of runs would fill the memory
                 finished[number] = outcome
                 continue
-            if not errors and len(finished) + 1 < len(runs) and not isinstance(outcome, BrokenProcessPool):
+            if not errors and len(finished) + 1 < len(runs) and not is_pool_failure(outcome):
                 log.warning("the run with %s failed with %r; the other runs continue", runs[number], outcome)
             if errors and number > next(iter(errors)):  # it will not be raised, and its frames hold whole worlds
                 outcome.__traceback__ = None
@@ -166,21 +170,18 @@ def _gather(
             _repeat_warnings(runs, finished)
         finally:  # a filter may turn a warning into an error, which must not hide that of the model
             if errors:
-                _raise_first(runs, errors, has_own_pool=has_own_pool)
+                _raise_first(runs, errors)
     except BaseException as error:
         vars(error)["finished_rows"] = _build_rows(runs, finished)
         raise
     return _build_rows(runs, finished)
 
 
-def _raise_first(runs: list[dict[str, Any]], errors: Mapping[int, Exception], *, has_own_pool: bool) -> None:
+def _raise_first(runs: list[dict[str, Any]], errors: Mapping[int, Exception]) -> None:
     """Raise the error of the first failed run, with a note about the other runs."""
     first, *others = sorted(errors)
     error = errors[first]
-    if has_own_pool and isinstance(error, BrokenProcessPool):
-        error = BrokenProcessPool(_BROKEN_POOL_MESSAGE)
-        error.__cause__ = errors[first]
-    if others and not isinstance(error, BrokenProcessPool):
+    if others and not is_pool_failure(error):
         error.add_note(f"also failed: {listing([f'{runs[number]} with {errors[number]!r}' for number in others])}")
     if succeeded := len(runs) - len(errors):
         error.add_note(

@@ -1,16 +1,18 @@
-"""Track the rule files that a run of a sweep loads, and replace them with files that the sweep's caller has sent."""
+"""Connect the code that reads files to the runs of a sweep that are in progress."""
 
 from __future__ import annotations
 
-import os
-import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, Protocol
 
 from agentworld_core.errors import InvalidField
+
+Access = Literal[
+    "file", "code", "data", "database", "path", "pattern", "subprocess", "unknown", "create", "modify", "update"
+]
+"""A kind of input, or a write. ``update`` is a write by agent-world to a file that it manages, such as a transcript."""
 
 
 class Origin(NamedTuple):
@@ -28,79 +30,58 @@ class RuleFile(NamedTuple):
     names: tuple[str, ...]
 
 
-class FileUse(NamedTuple):
-    """The rule files of one run.
+class Tracker(Protocol):
+    """The observer of one run."""
 
-    ``loaded`` has the ``location_of`` each file that the run loaded. ``inherited`` has the files of the worlds that
-    it forked, which may have been loaded before the run.
-    """
+    def note(self, access: Access, path: str) -> None:
+        """Record an access that is about to happen."""
 
-    loaded: dict[Origin, tuple[str, str]]
-    inherited: set[Origin]
-
-
-class _Tracker:
-    def __init__(self, sent: Mapping[str, RuleFile], directory: str):
-        self.directory = directory
-        self.use = FileUse({}, set())
-        self._sent = {path: (file, _list_write_times(file)) for path, file in sent.items()}
-
-    def find_sent(self, path: str) -> RuleFile | None:
-        """Return the caller's version of a file, unless the run has written the file itself."""
-        file, write_times = self._sent.get(path, (None, None))
-        return file if file is not None and _list_write_times(file) == write_times else None
+    def choose_rules(self, on_disk: RuleFile) -> RuleFile:
+        """Record the use of a rule file, and return the version that the sweep uses."""
 
 
-_current: ContextVar[tuple[_Tracker, ...]] = ContextVar("file_trackers", default=())
-_active: list[_Tracker] = []
+_current: ContextVar[tuple[Tracker, ...] | None] = ContextVar("file_trackers", default=None)
+_active: list[Tracker] = []
 
 
 @contextmanager
-def track_files(sent: Mapping[str, RuleFile], directory: str) -> Iterator[FileUse]:
-    """Record the rule files that worlds use inside this context. The ``sent`` files take precedence over the disk.
-
-    ``directory`` is the working directory in which a relative path means the same file as for the caller.
-    """
-    tracker = _Tracker(sent, directory)
-    token = _current.set((*_current.get(), tracker))
+def track_files(tracker: Tracker) -> Iterator[None]:
+    """Report the files that are used inside this context to a tracker."""
+    token = _current.set((*(_current.get() or ()), tracker))
     _active.append(tracker)
     try:
-        yield tracker.use
+        yield
     finally:
         _active.remove(tracker)
         _current.reset(token)
 
 
+@contextmanager
+def untracked() -> Iterator[None]:
+    """Hide this thread's use of files from all trackers."""
+    token = _current.set(())
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+def find_trackers() -> tuple[Tracker, ...]:
+    """Return the trackers of the runs to which the calling code may belong."""
+    current = _current.get()
+    if current is None or not all(tracker in _active for tracker in current):
+        # A thread that a model starts has no context, or that of an earlier run. It may belong to any run.
+        return tuple(_active)
+    return current
+
+
 def load_tracked(path: str, read: Callable[[str], RuleFile]) -> Any:
     """Return the module in a rule file, and record it for the current run. Raises InvalidField if it is unusable."""
-    trackers = _find_trackers()
-    if trackers and os.getcwd() != trackers[-1].directory:  # the model has changed its working directory
-        path = os.path.realpath(path)
-    file = next(filter(None, (tracker.find_sent(path) for tracker in trackers)), None) or read(path)
-    for tracker in trackers:
-        tracker.use.loaded[file.origin] = location_of(path)
+    trackers = find_trackers()
+    with untracked():
+        file = read(path)
+        for tracker in trackers:
+            file = tracker.choose_rules(file)
     if isinstance(file.content, InvalidField):
         raise file.content
     return file.content
-
-
-def track_inherited(origins: Iterable[Origin | None]) -> None:
-    """Record that the current run uses scripts that are already in memory, such as those of a cached world."""
-    known = set(filter(None, origins))
-    for tracker in _find_trackers():
-        tracker.use.inherited.update(known)
-
-
-def location_of(path: str) -> tuple[str, str]:
-    """Return the machine and the absolute path, which tell whether two processes mean the same file."""
-    return socket.gethostname(), os.path.realpath(path)
-
-
-def _find_trackers() -> tuple[_Tracker, ...]:
-    # A thread that a model starts has no context, and may belong to any run of this process.
-    return _current.get() or tuple(_active)
-
-
-def _list_write_times(file: RuleFile) -> list[int | None]:
-    paths = [Path(file.origin.path).with_name(name) for name in file.names]
-    return [path.stat().st_mtime_ns if os.path.exists(path) else None for path in paths]

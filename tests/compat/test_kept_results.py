@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import importlib
-import importlib.metadata
 import json
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from agentworld.experiments import batch_run
-from agentworld.sweeps.keys import Keys
-from agentworld.sweeps.results import ResultDirectory
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_4
 from tests.compat.surface import ROOT
@@ -30,20 +26,16 @@ def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     sys.modules.pop("kept_model", None)
 
 
-def test_kept_results_have_the_same_values_and_still_depend_on_their_rule_files(results: Path) -> None:
-    keys = Keys([path.stem for path in results.iterdir()], {}, set())
-    directory = ResultDirectory(results, keys)
-    stocks = [row["stock"] for number in range(4) for row in directory.load(number).rows]
-    assert sorted(stocks) == [row["stock"] for row in json.loads(Path("rows.json").read_text())]
+def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None:
+    stocks = [row["stock"] for row in json.loads(Path("rows.json").read_text())]
+    batch_run(lambda seed: {"stock": 99}, {}, results=results)
+    example = (ROOT / "docs/reference/sweeps.md").read_text().split("```python")[-1].partition("```")[0]
+    namespace = {}
+    exec(example, namespace)
+    assert sorted(row["stock"] for row in namespace["rows"]) == [*stocks, 99]
 
-    Path("growth.py").write_text(Path("growth.py").read_text().replace("1.5", "2.5"))
-    assert ResultDirectory(results, keys).load(0) is None
 
-
-def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The metadata of an editable installation has the version at the time of the installation.
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    monkeypatch.setattr(importlib.metadata, "version", lambda _package: version)
+def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, capsys: pytest.CaptureFixture) -> None:
     kept = {path: path.read_bytes() for path in results.iterdir()}
     season = importlib.import_module("kept_model").season
 
@@ -52,3 +44,4 @@ def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, m
         assert rows == json.loads(Path("rows.json").read_text())
         assert len(Path("executed").read_text().splitlines()) == len(kept) == 4
     assert {path: path.read_bytes() for path in kept} == kept
+    assert capsys.readouterr().err.count("keeping 4 from agent-world 0.3.0 unused, because their validity") == 1

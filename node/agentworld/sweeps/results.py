@@ -1,39 +1,41 @@
 """Keep the result of each finished run as a file in a directory that several programs may share.
 
-A file is named after the key of its run. It has a header, a checksum and a pickle. The checksum covers the key, so a
-file that was damaged or renamed is never unpickled. Rule files are not part of the key, because they are known only
-after the run. The pickle has their hashes instead.
+A file is named after the key of its run and a hash of its inputs, so the results for other inputs stay. It has a
+header, a checksum and a pickle. The checksum covers the key, so a file that was damaged or renamed is never unpickled.
+Version 0.3.0 named a file after a key alone, and did not record enough to show that a result is still right.
 """
 
 from __future__ import annotations
 
-import functools
 import hashlib
-import os
+import itertools
 import pickle
+import sys
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
+from typing import cast
 
 from agentworld.failures import warn
-from agentworld.file_tracking import FileUse
-from agentworld.modules import read_rule_file
-from agentworld.sweeps.keys import Keys
+from agentworld.file_tracking import Access, find_trackers, untracked
+from agentworld.sweeps.inputs import PATH_KINDS, hash_text
+from agentworld.sweeps.recording import Usage
 from agentworld.sweeps.runs import Result
+from agentworld.sweeps.versions import Versions
 from agentworld_client.util.files import sync_directory, write_atomically
 from agentworld_client.util.os_errors import system_refused
 
-_HEADER = b"agent-world run 1\n"
+_HEADER = b"agent-world run 2\n"
 _PREFIX_BYTES = len(_HEADER) + hashlib.sha256().digest_size
+_MAX_REASONS = 5
 
 
 class ResultDirectory:
     """The kept results of a sweep, by the number of the run. Raises SystemRefused if the directory is unusable."""
 
-    def __init__(self, directory: Path, keys: Keys):
-        self._working_directory = Path.cwd()  # a model may change it
-        self._directory, self._keys = self._working_directory / directory.expanduser(), keys
-        self._digest_of = functools.cache(
-            lambda path: read_rule_file(str(self._working_directory / path)).origin.digest
-        )
+    def __init__(self, directory: Path, keys: Sequence[str], *, versions: Versions):
+        self._name, self._keys, self._versions = directory, keys, versions
+        self._directory = directory.expanduser().absolute()  # a model may change the working directory
         try:
             created = [path for path in (self._directory, *self._directory.parents) if not path.exists()]
             self._directory.mkdir(parents=True, exist_ok=True)
@@ -42,48 +44,88 @@ class ResultDirectory:
         except OSError as error:
             raise system_refused(error, "cannot create the directory for results", path=directory) from error
 
-    def load(self, number: int) -> Result | None:
-        """Return the kept result of a run, or None if there is none for the current rule files."""
-        file = self._file_of(number)
-        try:
-            data = file.read_bytes()
-        except FileNotFoundError:
-            return None
-        except OSError as error:
-            raise system_refused(error, "cannot read a result", path=file) from error
-        payload = data[_PREFIX_BYTES:]
-        if data[:_PREFIX_BYTES] != self._build_prefix(number, payload):
-            warn(UserWarning(f"{file} is damaged or belongs to another run, so its run is repeated"), {})
-            return None
-        try:
-            origins, rows, warnings = pickle.loads(payload)  # noqa: S301 - the guide demands a trusted directory
-        except Exception as error:  # noqa: BLE001 - for example, the class of a value no longer exists
-            warn(UserWarning(f"{file} cannot be loaded ({error!r}), so its run is repeated"), {})
-            return None
-        is_current = all(self._digest_of(path) == digest for path, digest in origins)
-        return Result(rows, warnings, FileUse({}, set())) if is_current else None
+    def load(self) -> dict[int, Result]:
+        """Return the results that are still right, and print why the others are not."""
+        trackers = find_trackers()  # this sweep may be a part of another sweep's run
+        files: dict[str, list[Path]] = {}
+        kept, reasons = {}, Counter[str]()
+        with untracked():
+            for file in self._directory.glob("*.run"):
+                files.setdefault(file.stem.rpartition("-")[0], []).append(file)
+            for number, key in enumerate(self._keys):
+                found = self._choose(key, files[key]) if key in files else None
+                if isinstance(found, str):
+                    reasons[found] += 1
+                elif found:
+                    self._versions.reuse(found.usage)
+                    kept[number] = found._replace(usage=Usage())
+                    for tracker, (kind, path) in itertools.product(trackers, found.usage.inputs):
+                        if kind in PATH_KINDS:
+                            tracker.note(cast("Access", kind), path)
+        self._report(len(kept), reasons, old_results=len(files.get("", ())))
+        return kept
 
     def save(self, number: int, result: Result) -> Result:
         """Write a result durably, and return it as ``load`` would. Raises TypeError if it cannot be stored."""
-        origins = {*result.files.loaded, *(result.files.inherited - self._keys.origins)}
+        key, usage = self._keys[number], result.usage
         try:
-            payload = pickle.dumps(([tuple(origin) for origin in origins], result.rows, result.warnings), protocol=5)
+            payload = pickle.dumps(((usage.inputs, usage.root), result.rows, result.warnings), protocol=5)
             _, rows, warnings = pickle.loads(payload)  # noqa: S301 - our own data
         except Exception as error:
             message = f"the rows of a run cannot be kept ({error}); return values that can be pickled, such as numbers"
             raise TypeError(message) from error
-        file = self._file_of(number)
+        file = self._directory / f"{key}-{hash_text(sorted(usage.inputs.items()))[:16]}.run"
         try:
-            write_atomically(file, self._build_prefix(number, payload) + payload)
+            with untracked():
+                write_atomically(file, _build_prefix(key, payload) + payload)
         except OSError as error:
             raise system_refused(error, "cannot keep a result", path=file) from error
-        if any(digest is not None and not os.path.exists(self._working_directory / path) for path, digest in origins):
-            message = "a result cannot be reused, because the caller of batch_run does not have its rule files"
-            warnings.append(UserWarning(f"{message}; keep them at the paths that the model passes to World"))
-        return Result(rows, warnings, result.files)
+        return result._replace(rows=rows, warnings=warnings)
 
-    def _file_of(self, number: int) -> Path:
-        return self._directory / f"{self._keys.runs[number]}.run"
+    def _choose(self, key: str, files: list[Path]) -> Result | str:
+        """Return the newest result that is still right, or else the reason against the newest one."""
+        reasons = []
+        try:
+            for file in sorted(files, key=lambda file: file.stat().st_mtime_ns, reverse=True):
+                result = _read_result(key, file)
+                if result is None:
+                    reasons.append("the kept result is unreadable")
+                elif reason := self._versions.find_change(result.usage):
+                    reasons.append(reason)
+                else:
+                    return result
+        except FileNotFoundError:
+            return "the kept result was deleted"
+        except OSError as error:
+            raise system_refused(error, "cannot read a result", path=self._name) from error
+        return reasons[0]
 
-    def _build_prefix(self, number: int, payload: bytes) -> bytes:
-        return _HEADER + hashlib.sha256(self._keys.runs[number].encode() + payload).digest()
+    def _report(self, reused: int, reasons: Counter[str], *, old_results: int) -> None:
+        lines = [f"{self._name}: reused {reused} of {len(self._keys)} runs"]
+        common = reasons.most_common(_MAX_REASONS)
+        lines += [f"repeating {count}, because {reason}" for reason, count in common]
+        if others := reasons.total() - sum(count for _, count in common):
+            lines.append(f"repeating {others}, because other inputs have changed")
+        if new := len(self._keys) - reused - reasons.total():
+            lines.append(f"starting {new} with no result for this model, seed and parameters")
+        if new and old_results:
+            lines.append(f"keeping {old_results} from agent-world 0.3.0 unused, because their validity cannot be shown")
+        sys.stderr.write("\n  ".join(lines) + "\n")
+
+
+def _read_result(key: str, file: Path) -> Result | None:
+    data = file.read_bytes()
+    payload = data[_PREFIX_BYTES:]
+    if data[:_PREFIX_BYTES] != _build_prefix(key, payload):
+        warn(UserWarning(f"{file} is damaged or belongs to another run, so its run is repeated"), {})
+        return None
+    try:
+        (inputs, root), rows, warnings = pickle.loads(payload)  # noqa: S301 - the guide demands a trusted directory
+    except Exception as error:  # noqa: BLE001 - for example, the class of a value no longer exists
+        warn(UserWarning(f"{file} cannot be loaded ({error!r}), so its run is repeated"), {})
+        return None
+    return Result(rows, warnings, Usage(inputs, root=root))
+
+
+def _build_prefix(key: str, payload: bytes) -> bytes:
+    return _HEADER + hashlib.sha256(key.encode() + payload).digest()

@@ -9,23 +9,22 @@ from __future__ import annotations
 
 import copy
 import functools
-import os
 import pickle
 import queue
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from agentworld.failures import collect_warnings
-from agentworld.file_tracking import FileUse, Origin, RuleFile, location_of, track_files
-from agentworld.modules import read_rule_file
-from agentworld.sweeps.sources import CodeVersions, check_versions, remember_sources
+from agentworld.file_tracking import RuleFile, untracked
+from agentworld.sweeps.pool import WorkerPool, is_pool_failure
+from agentworld.sweeps.recording import Recorder, Usage, find_recorder
+from agentworld.sweeps.versions import Versions
 from agentworld_core.errors import InvalidField
 
-_FILE_USE = "_agentworld_file_use"
-"""The attribute in which an error carries the FileUse of its run to the caller."""
-_first_working_directory = functools.cache(os.getcwd)
+_USAGE = "_agentworld_usage"
+"""The attribute in which an error carries the Usage of its run to the caller."""
 
 
 class Result(NamedTuple):
@@ -33,20 +32,19 @@ class Result(NamedTuple):
 
     rows: list[dict[str, Any]]
     warnings: list[Warning]
-    files: FileUse
+    usage: Usage
 
 
 class Runner:
     """Starts runs, each with a number, and yields the result or the error of each once.
 
-    Without an executor, ``start`` performs the run. Workers refuse a run unless they have the code in ``versions``.
+    Without an executor, ``start`` performs the run. ``collect`` raises RuntimeError if the runs disagree on an input.
     """
 
-    def __init__(self, model: Callable[..., Any], executor: Executor | None, versions: CodeVersions):
-        self._model, self._executor, self._versions = model, executor, versions
-        self._directory = os.getcwd()
-        self._is_local = executor is None or isinstance(executor, ProcessPoolExecutor | ThreadPoolExecutor)
-        self._own_file = functools.cache(read_rule_file)
+    def __init__(self, model: Callable[..., Any], executor: Executor | None, *, recorder: Recorder, versions: Versions):
+        self._model, self._executor, self._recorder, self._versions = model, executor, recorder, versions
+        self._is_in_process_pool = isinstance(executor, ProcessPoolExecutor | WorkerPool)
+        self._is_local = executor is None or self._is_in_process_pool or isinstance(executor, ThreadPoolExecutor)
         self._files_to_send: dict[str, RuleFile] = {}
         self._pending: dict[int, tuple[Future[Result | Exception], dict[str, Any], set[str]]] = {}
         self._done = queue.SimpleQueue[int]()
@@ -55,16 +53,16 @@ class Runner:
         future = Future[Result | Exception]()
         try:
             if self._executor is None:
-                future.set_result(_perform(self._model, run, {}, self._directory))
+                future.set_result(_perform(self._model, run, self._recorder))
             else:
                 task = _Task(
                     token=uuid.uuid4().hex,
                     model=self._model,
                     run=run,
                     files=dict(self._files_to_send),
-                    directory=self._directory if self._is_local else None,
-                    versions=self._versions,
-                    is_in_process_pool=isinstance(self._executor, ProcessPoolExecutor),
+                    directory=self._recorder.directory if self._is_local else None,
+                    sweep=self._recorder.sweep,
+                    is_in_process_pool=self._is_in_process_pool,
                 )
                 # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
                 future = self._executor.submit(functools.partial(_perform_task, task))
@@ -94,21 +92,18 @@ class Runner:
         except Exception as error:  # noqa: BLE001 - collect yields it
             outcome = error
             # An executor's own error, such as Dask's KilledWorker, has no note yet. A broken pool affects all runs.
-            if not hasattr(error, "__notes__") and not isinstance(error, BrokenExecutor):
+            if not hasattr(error, "__notes__") and not is_pool_failure(error):
                 error.add_note(f"in the run with {run}")
-        files = outcome.files if isinstance(outcome, Result) else vars(outcome).pop(_FILE_USE, FileUse({}, set()))
-        needed = {origin.path for origin, place in files.loaded.items() if self._is_outdated(origin, place)} - sent
-        if not needed:
-            return outcome
-        self._files_to_send |= {path: self._own_file(path) for path in needed}
+        usage = outcome.usage if isinstance(outcome, Result) else vars(outcome).pop(_USAGE, Usage())
+        with untracked():
+            needed = self._versions.find_outdated_rules(usage, is_local=self._is_local)
+            if self._executor is None or needed.keys() <= sent:
+                if isinstance(outcome, Result):
+                    outcome.warnings.extend(self._versions.admit(usage))
+                return outcome
+        self._files_to_send |= needed
         self.start(number, run)
         return None
-
-    def _is_outdated(self, origin: Origin, location: tuple[str, str]) -> bool:
-        """Return whether a worker lacked a rule file that this process has, or had a different copy of it."""
-        if self._is_local or (origin.digest is not None and location == location_of(origin.path)):
-            return False
-        return self._own_file(origin.path).origin.digest not in (None, origin.digest)
 
 
 class _Task(NamedTuple):
@@ -123,34 +118,31 @@ class _Task(NamedTuple):
     run: dict[str, Any]
     files: Mapping[str, RuleFile]
     directory: str | None
-    versions: CodeVersions
+    sweep: str
     is_in_process_pool: bool
 
 
 def _perform_task(task: _Task) -> Result | Exception:
-    if task.directory is None:
-        remember_sources()
     try:
-        check_versions(task.versions)
-        result = _perform(task.model, task.run, task.files, task.directory or _first_working_directory())
-        check_versions(task.versions)  # the model may have imported more modules
+        with untracked():
+            recorder = find_recorder(task.sweep, task.model, directory=task.directory)
+            recorder.receive(task.files, task.run)
+        result = _perform(task.model, task.run, recorder)
     except Exception as error:
         if task.directory is None and _is_missing_rule_file(error):
             return error  # Dask would log a raised error as a failure, although the caller usually sends the file
         # An error that the caller cannot unpickle breaks a process pool, and with it all other runs.
         if task.is_in_process_pool and not _survives_pickling(error):
             substitute = RuntimeError(f"{type(error).__name__}: {error}")
-            vars(substitute).update(
-                {name: vars(error)[name] for name in ("__notes__", _FILE_USE) if name in vars(error)}
-            )
+            vars(substitute).update({name: vars(error)[name] for name in ("__notes__", _USAGE) if name in vars(error)})
             raise substitute from error
         raise
     return result
 
 
 def _is_missing_rule_file(error: Exception) -> bool:
-    loaded = vars(error)[_FILE_USE].loaded if _FILE_USE in vars(error) else ()
-    return isinstance(error, InvalidField) and any(origin.digest is None for origin in loaded)
+    inputs = vars(error).get(_USAGE, Usage()).inputs
+    return isinstance(error, InvalidField) and any(item[0] == "rules" and inputs[item] is None for item in inputs)
 
 
 def _survives_pickling(error: Exception) -> bool:
@@ -161,15 +153,15 @@ def _survives_pickling(error: Exception) -> bool:
     return True
 
 
-def _perform(model: Callable[..., Any], run: dict[str, Any], sent: Mapping[str, RuleFile], directory: str) -> Result:
-    with collect_warnings() as warnings, track_files(sent, directory) as files:
+def _perform(model: Callable[..., Any], run: dict[str, Any], recorder: Recorder) -> Result:
+    with collect_warnings() as warnings, recorder.record() as usage:
         try:
-            return Result(_to_rows(model(**copy.deepcopy(run))), warnings, files)
+            return Result(_to_rows(model(**copy.deepcopy(run))), warnings, usage)
         except Exception as error:
             error.add_note(f"in the run with {run}")
             if warnings:  # a failed rule is the likely cause, for example of a missing key in the state
                 error.add_note(f"earlier in this run, {warnings[0]}")
-            vars(error)[_FILE_USE] = files
+            vars(error)[_USAGE] = usage
             raise
 
 

@@ -1,86 +1,179 @@
-"""Identify the Python code that a process has imported, and detect a worker that has imported another version."""
+"""Identify the modules and packages that a process has imported, or would import."""
 
 from __future__ import annotations
 
 import ast
 import functools
 import hashlib
-import inspect
+import importlib.metadata
+import importlib.util
 import os
+import re
 import site
 import sys
 import sysconfig
+import time
 from collections.abc import Mapping
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any
 
+from agentworld.sweeps.inputs import UNKNOWN, Inputs, hash_file, hash_text
 from agentworld.values import alone
 
-CodeVersions = dict[tuple[str, str], str | None]
-"""The hashes of source files and functions, by module and function name. The name is empty for the file."""
-
-_OUR_PACKAGES = ("agentworld", "agentworld_client", "agentworld_core", "agentworld_sandbox")
+OUR_PACKAGES = ("agentworld", "agentworld_client", "agentworld_core", "agentworld_node", "agentworld_sandbox")
+MAIN_MODULES = ("__main__", "__mp_main__")
 _MAIN_TESTS = ("__name__ == '__main__'", "'__main__' == __name__")
-_first_seen: dict[str, tuple[object, str | None]] = {}
-_remembered_modules: set[str] = set()
+_START_TIME, _EARLY_MODULES = time.time(), frozenset(sys.modules)
+_first_seen: dict[str, tuple[object, Inputs]] = {}
 
 
 def is_installed(module: str, file: str | None) -> bool:
     """Return whether a module belongs to Python, agent-world or an installed package, as opposed to the user."""
     package = module.partition(".")[0]
-    if package in _OUR_PACKAGES:
+    if package in OUR_PACKAGES:
         return True
-    return package in sys.stdlib_module_names if file is None else _is_in_library(file)
+    return package in sys.stdlib_module_names if file is None else is_in_library(str(file))
 
 
 @functools.lru_cache(maxsize=1024)
-def _is_in_library(file: str) -> bool:
-    return "/site-packages/" in file or os.path.realpath(file).startswith(_list_library_directories())
+def is_in_library(file: str) -> bool:
+    """Return whether a file is a part of Python, agent-world or an installed package."""
+    return "/site-packages/" in file or (os.path.realpath(file) + os.sep).startswith(_list_library_directories())
 
 
 @functools.cache
 def _list_library_directories() -> tuple[str, ...]:
     directories = [sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages()]
+    directories += [str(Path(__file__).parents[2] / package) for package in OUR_PACKAGES]
     return tuple(os.path.realpath(directory) + os.sep for directory in directories)
 
 
-def hash_source(namespace: Mapping[str, Any]) -> str | None:
-    """Return the hash of the source file of a module, given its globals. A notebook has none.
+def list_namespaces() -> dict[str, dict[str, Any]]:
+    """Return the globals of each imported module, without triggering a lazy import."""
+    modules = [item for item in sys.modules.copy().items() if issubclass(type(item[1]), ModuleType)]
+    return {name: object.__getattribute__(module, "__dict__") for name, module in modules}
 
-    Python imports a module once, so later edits of the file are ignored until the module is reloaded.
+
+def list_imported(observed: Inputs) -> Inputs:
+    """Return the versions of the imported packages and of the user's modules, except for the main script.
+
+    Python imports a module once, so later edits of the file are ignored until the module is reloaded. ``observed`` has
+    the versions that files had when a run imported them.
     """
-    file, spec = namespace.get("__file__"), namespace.get("__spec__")
-    if file is None:
+    imported: Inputs = {}
+    for name, namespace in list_namespaces().items():
+        spec = namespace.get("__spec__")
+        if name not in _first_seen or _first_seen[name][0] is not spec:
+            _first_seen[name] = spec, _identify_module(name, namespace, observed)
+        imported |= _first_seen[name][1]
+    return imported
+
+
+def _identify_module(name: str, namespace: Mapping[str, Any], observed: Inputs) -> Inputs:
+    file, package = namespace.get("__file__"), name.partition(".")[0]
+    if not isinstance(file, str) or package in (*OUR_PACKAGES, *MAIN_MODULES):
+        return {}
+    if ("code", file) in observed:
+        return dict.fromkeys([("module", name), ("code", file)], observed["code", file])
+    if not is_installed(name, file):
+        return {("module", name): hash_source(file)}
+    if package in sys.stdlib_module_names:
+        return {}
+    metadata = _find_metadata(package, file)
+    if not metadata:
+        return {("module", name): hash_file(file)}
+    if name != package and _first_seen.get(package, (None, {}))[1]:
+        return {}
+    version = _read_version(metadata)
+    is_old = name in _EARLY_MODULES or str(namespace.get("__version__", "")) not in version
+    was_upgraded = is_old and any(path.stat().st_ctime > _START_TIME for path in metadata)
+    return {("package", package): UNKNOWN if was_upgraded else version}
+
+
+def find_importable(kind: str, name: str) -> str | None:
+    """Return the version that a module or a package would have if it was imported now."""
+    spec = find_spec(name)
+    file = spec and (spec.origin or next(iter(spec.submodule_search_locations or ()), None))
+    if not file:
         return None
-    if spec is None or _first_seen.get(file, (None,))[0] is not spec:
-        _first_seen[file] = spec, _hash_file(Path(file))
-    return _first_seen[file][1]
+    if kind == "package":
+        return _read_version(_find_metadata(name, file))
+    return hash_file(file) if is_in_library(file) else hash_source(file)
 
 
-def remember_sources() -> None:
-    """Hash the user's modules now, because a worker outlives a sweep and the files may be edited before the next."""
-    for name in sys.modules.copy().keys() - _remembered_modules:
-        _remembered_modules.add(name)
-        namespace = getattr(sys.modules.get(name), "__dict__", {})
-        if isinstance(file := namespace.get("__file__"), str) and not is_installed(name, file):
-            hash_source(namespace)
+def find_spec(name: str) -> ModuleSpec | None:
+    """Locate a module without importing its parents."""
+    package, *parts = name.split(".")
+    try:
+        spec = importlib.util.find_spec(package)
+    except (ImportError, ValueError):  # a module that a program has created in memory
+        return None
+    for part in parts:
+        spec = spec and PathFinder.find_spec(part, list(spec.submodule_search_locations or ()))
+    return spec
 
 
-def _hash_file(path: Path) -> str | None:
+def _find_metadata(package: str, file: str) -> list[Path]:
+    directory, found, _ = file.rpartition(f"-packages{os.sep}")
+    if not os.path.isdir(directory + found):
+        return []
+    return _index_packages(directory + found, os.stat(directory + found).st_mtime_ns).get(package, [])
+
+
+@functools.lru_cache(maxsize=16)
+def _index_packages(directory: str, _write_time: int) -> dict[str, list[Path]]:
+    """Return the metadata directories by import name. ``packages_distributions`` takes seconds for the same."""
+    index: dict[str, list[Path]] = {}
+    for metadata in sorted(Path(directory).glob("*-info")):
+        lists = [file.read_bytes() for file in (metadata / "RECORD", metadata / "top_level.txt") if file.is_file()]
+        for name in set(re.findall(rb"\n(\w+)", b"\n".join([b"", *lists]))):
+            index.setdefault(name.decode(), []).append(metadata)
+    return index
+
+
+def _read_version(metadata: list[Path]) -> str:
+    """Return the versions of distributions. One from a repository or a directory can change within a version."""
+    versions = []
+    for distribution in map(importlib.metadata.Distribution.at, metadata):
+        versions += re.findall(r"(?m)^Version: (.*)", _read_first(distribution, "METADATA", "PKG-INFO"))[:1]
+        if _read_first(distribution, "direct_url.json"):
+            versions.append(hash_text(re.findall(r"(?m)^\w[^-,]*,sha.*", _read_first(distribution, "RECORD"))))
+    return " ".join(versions)
+
+
+def _read_first(distribution: importlib.metadata.Distribution, *names: str) -> str:
+    return next(filter(None, map(distribution.read_text, names)), "")
+
+
+def hash_source(path: str) -> str | None:
     """Hash a file without its ``if __name__ == "__main__":`` block, so that a script can extend its own sweep."""
-    if not path.is_file():
-        return None
-    lines = path.read_bytes().splitlines(keepends=True)
+    if not path.endswith(".py") or not os.path.isfile(path):
+        archive = next(filter(os.path.isfile, Path(path).parents), path)
+        return hash_file(str(archive))
+    source = Path(path).read_bytes()
+    lines = source.splitlines(keepends=True)
     try:
         with alone:
-            statements = ast.parse(b"".join(lines)).body
-    except (SyntaxError, ValueError):  # an extension module, or a file that is being edited
+            statements = ast.parse(source).body if b"__main__" in source else []
+            lines.append(_hash_outdated_bytecode(path, source).encode())
+    except (SyntaxError, ValueError):  # a file that is being edited
         statements = []
     for statement in reversed(statements):
         if isinstance(statement, ast.If) and ast.unparse(statement.test) in _MAIN_TESTS:
             del lines[statement.lineno - 1 : statement.body[-1].end_lineno]
     return hashlib.sha256(b"".join(lines)).hexdigest()
+
+
+def _hash_outdated_bytecode(path: str, source: bytes) -> str:
+    """Identify the old code that Python still runs after an edit that has kept the file's size and time, if any."""
+    cache = importlib.util.cache_from_source(path)
+    if not os.path.exists(cache) or os.stat(cache).st_mtime_ns > os.stat(path).st_ctime_ns:
+        return ""
+    loader = SourceFileLoader("module", path)
+    code = loader.get_code("module")
+    return "" if code is None or code == loader.source_to_code(source, path) else hash_code(code)
 
 
 def hash_code(code: CodeType) -> str:
@@ -98,22 +191,3 @@ def _describe_constant(value: object) -> str:
     if isinstance(value, frozenset):  # its own order differs between processes
         return f"{{{','.join(sorted(map(_describe_constant, value)))}}}"
     return ascii(value)
-
-
-def find_version(namespace: Mapping[str, Any], name: str) -> str | None:
-    """Return the hash of a module's function, or for an empty name that of its source file."""
-    if not name:
-        return hash_source(namespace)
-    function = inspect.unwrap(namespace[name]) if name in namespace else None
-    return hash_code(function.__code__) if inspect.isfunction(function) else None
-
-
-def check_versions(versions: CodeVersions) -> None:
-    """Raise RuntimeError if this process has other code, whose results would be kept under the caller's key."""
-    for (module, name), expected in versions.items():
-        namespace = getattr(sys.modules.get(module), "__dict__", {})
-        if "__file__" in namespace and find_version(namespace, name) != expected:
-            raise RuntimeError(
-                f"a worker has imported another version of {namespace['__file__']} than the caller of batch_run; "
-                "give both the same file, and restart the one that imported it before the last edit"
-            )

@@ -6,6 +6,7 @@ import contextlib
 import enum
 import importlib
 import os
+import random
 import subprocess
 import sys
 import threading
@@ -105,6 +106,8 @@ def create_values():
         *(long, changed, long.reshape(50, 100), long.astype(np.int64)),
         *(Policy(1), Policy(2), Mood.CALM, Mood.ANGRY, Policy, Path("a"), min, max, np.sin, np.cos),
         *(lambda: 1, lambda: 2, partial(min, 1), partial(min, 2)),
+        *(random.Random(1), random.Random(2), np.random.default_rng(1), np.random.default_rng(2)),
+        *(np.datetime64(1, "D"), np.datetime64(1, "s")),
         *(create_closure(1), create_closure(2)),
     ]
 

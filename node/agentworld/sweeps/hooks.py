@@ -1,0 +1,229 @@
+"""Observe which files and subprocesses a run uses, and report them to its tracker.
+
+Python's audit events cover most accesses. Two functions are wrapped as well while a run is in progress: ``os.stat``,
+which tests whether a file exists, and ``os.path.expanduser``, through which PyArrow passes a path before its
+native code opens it. An audit hook cannot be removed, so it is added only by the first sweep.
+"""
+
+from __future__ import annotations
+
+import functools
+import glob
+import importlib.util
+import inspect
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from types import FrameType
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from agentworld.file_tracking import Access, Tracker, find_trackers, untracked
+from agentworld.sweeps.sources import OUR_PACKAGES, is_in_library, is_installed
+
+_Accesses = Iterator[tuple[Access, Any]]
+# These modules read files for their own purposes, such as tracebacks, caches and monitoring.
+_HOUSEKEEPING = (
+    *("agentworld_sandbox", "agentworld.sweeps.inputs", "agentworld.sweeps.sources", "agentworld.sweeps.memory"),
+    *("coverage", "ctypes.util", "distributed", "importlib.metadata", "inspect", "ipykernel"),
+    *("IPython", "mimetypes", "platform", "psutil", "traceback", "uuid", "warnings", "_py_warnings", "zict"),
+)
+_lock = threading.Lock()
+_wrappers = ExitStack()
+_observers: list[None] = []
+
+
+class _Caller(NamedTuple):
+    """The innermost package outside the standard library, and the functions from there to the access."""
+
+    package: str
+    functions: list[str]
+
+    def is_in(self, *prefixes: str) -> bool:
+        return any(function.startswith(prefixes) for function in self.functions)
+
+    @property
+    def write(self) -> Access:
+        return "update" if self.package in OUR_PACKAGES else "modify"
+
+
+@contextmanager
+def observing() -> Iterator[None]:
+    """Keep the hooks in place inside this context."""
+    with _lock:
+        _add_audit_hook()
+        if not _observers:
+            _wrap(os, "stat")
+            _wrap(os.path, "expanduser")
+        _observers.append(None)
+    try:
+        yield
+    finally:
+        with _lock:
+            _observers.pop()
+            if not _observers:
+                _wrappers.close()
+
+
+@functools.cache
+def _add_audit_hook() -> None:
+    sys.addaudithook(_on_event)
+
+
+def _wrap(module: object, name: str) -> None:
+    original = getattr(module, name)
+
+    @functools.wraps(original)
+    def wrapper(path: Any, **options: Any) -> Any:
+        if options.get("dir_fd") is None:
+            _on_event(name, (path,))
+        return original(path, **options)
+
+    for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
+        if original in functions:  # shutil looks for os.stat in these sets
+            functions.add(wrapper)
+            _wrappers.callback(functions.discard, wrapper)
+    setattr(module, name, wrapper)
+    _wrappers.callback(setattr, module, name, original)
+
+
+def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    if event not in _EVENTS or not (trackers := find_trackers()):
+        return
+    with untracked():
+        caller = _find_caller(inspect.currentframe())
+        if caller.is_in("shutil._rmtree", *(f"{name}." for name in _HOUSEKEEPING)):
+            return
+        try:
+            for access, target in _EVENTS[event](caller, *arguments):
+                _report(trackers, access, target)
+        except (OSError, ValueError) as error:  # an error of a hook would fail the model's own call
+            _report(trackers, "unknown", f"an access to a file ({error})")
+
+
+def _report(trackers: tuple[Tracker, ...], access: Access, target: object) -> None:
+    path = os.fsdecode(target) if isinstance(target, str | bytes | os.PathLike) else ""
+    if path and (access == "subprocess" or not _belongs_to_system(path)):
+        for tracker in trackers:
+            tracker.note(access, path)
+
+
+def _belongs_to_system(path: str) -> bool:
+    if not os.path.isabs(path):
+        return False
+    return path.startswith(("/proc/", "/sys/", "/dev/null", "/dev/urandom", "/etc/ssl/")) or is_in_library(path)
+
+
+def _find_caller(frame: FrameType | None) -> _Caller:
+    functions: list[str] = []
+    found = None
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        package = module.partition(".")[0]
+        if found not in (None, package) and not (found in OUR_PACKAGES and package == "agentworld_sandbox"):
+            break
+        if module != __name__:
+            if not is_installed(module, frame.f_globals.get("__file__")):
+                return _Caller(package, functions)
+            functions.append(f"{module}.{frame.f_code.co_qualname}")
+            if package not in sys.stdlib_module_names:
+                found = package
+        frame = frame.f_back
+    return _Caller(found or "", functions)
+
+
+def _on_open(caller: _Caller, target: Any, _mode: object, flags: int) -> _Accesses:
+    if caller.is_in("multiprocessing.popen_", "joblib.externals.loky.backend.popen_"):  # spawning has no event
+        yield "subprocess", "multiprocessing"
+    if isinstance(target, int) or os.path.isdir(path := os.fsdecode(target)):
+        return
+    if "__pycache__" in path or ".pyc" in os.path.basename(path):
+        if path.endswith(f".{sys.implementation.cache_tag}.pyc") and caller.is_in("importlib._bootstrap"):
+            yield "code", importlib.util.source_from_cache(path)
+    elif flags & (os.O_TRUNC | os.O_EXCL) or (flags & os.O_CREAT and not os.path.exists(path)):
+        yield from ((caller.write, path), ("create", path))
+    else:
+        if not flags & os.O_WRONLY:
+            yield "code" if path.endswith(".py") and caller.is_in("importlib._bootstrap") else "file", path
+        if flags & (os.O_WRONLY | os.O_RDWR):
+            yield caller.write, path
+
+
+def _on_rename(caller: _Caller, source: Any, target: Any, *_: object) -> _Accesses:
+    if not caller.is_in("importlib._bootstrap"):
+        yield from (("data", source), (caller.write, source), (caller.write, target), ("create", target))
+
+
+def _on_remove(caller: _Caller, path: Any, *_: object) -> _Accesses:
+    yield caller.write, path
+
+
+def _on_mkdir(caller: _Caller, path: Any, *_: object) -> _Accesses:
+    yield caller.write if os.path.exists(path) else "create", path
+
+
+def _on_stat(caller: _Caller, path: Any) -> _Accesses:
+    if caller.is_in("agentworld.sources.") or not caller.is_in("os.makedirs", "pathlib.Path.resolve", *OUR_PACKAGES):
+        yield "path", path
+
+
+def _on_listing(caller: _Caller, path: Any) -> _Accesses:
+    is_glob = caller.is_in("glob.", "pathlib.Path.glob", "pathlib.Path.rglob")
+    if not (is_glob or isinstance(path, int) or caller.is_in("importlib._bootstrap")):
+        yield from _on_path_glob(caller, path or ".", "*")
+
+
+def _on_glob(caller: _Caller, pattern: Any, _recursive: bool, root: Any, *_: object) -> _Accesses:
+    return _on_path_glob(caller, root or "", pattern)
+
+
+def _on_path_glob(caller: _Caller, root: Any, pattern: Any) -> _Accesses:
+    if caller.package not in OUR_PACKAGES:  # a study lists its own output
+        yield "pattern", os.path.join(glob.escape(os.fsdecode(root)), os.fsdecode(pattern))
+
+
+def _on_native_path(caller: _Caller, path: Any) -> _Accesses:
+    if caller.functions == ["pyarrow.util._stringify_path"] or caller.package in ("polars", "xarray"):
+        # No frame tells whether the file is read or written.
+        yield "database", os.path.expanduser(path)
+    elif caller.package == "pyarrow":
+        is_write = any("write" in function.lower() for function in caller.functions)
+        yield "modify" if is_write else "data", os.path.expanduser(path)
+
+
+def _on_database(_caller: _Caller, database: Any) -> _Accesses:
+    path = os.fsdecode(database)
+    if path != ":memory:":
+        yield "database", unquote(urlsplit(path).path) if path.startswith("file:") else path
+
+
+def _on_library(_caller: _Caller, path: Any) -> _Accesses:
+    if path and os.path.isfile(path):
+        yield "file", path
+
+
+def _on_subprocess(caller: _Caller, program: Any = "fork", arguments: Any = (), *_: object) -> _Accesses:
+    if caller.package in OUR_PACKAGES:  # agent-world reads a data directory in a child process
+        paths = [str(argument).removeprefix("--source=") for argument in arguments[4:]]
+        yield from (("database", path) for path in paths if os.path.isdir(path))
+    elif not any(function.endswith(".<module>") for function in caller.functions):  # a library probes the machine
+        yield "subprocess", os.fsdecode(program or "shell").strip().partition(" ")[0]
+
+
+_EVENTS: dict[str, Callable[..., _Accesses]] = {
+    "open": _on_open,
+    "stat": _on_stat,
+    "expanduser": _on_native_path,
+    "sqlite3.connect": _on_database,
+    "ctypes.dlopen": _on_library,
+    "os.mkdir": _on_mkdir,
+    "glob.glob/2": _on_glob,
+    "pathlib.Path.glob": _on_path_glob,
+    "pathlib.Path.rglob": lambda caller, root, pattern: _on_path_glob(caller, root, f"**/{pattern}"),
+    **dict.fromkeys(("os.rename", "os.link"), _on_rename),
+    **dict.fromkeys(("os.remove", "os.truncate", "shutil.rmtree"), _on_remove),
+    **dict.fromkeys(("os.listdir", "os.scandir"), _on_listing),
+    **dict.fromkeys(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork"), _on_subprocess),
+}

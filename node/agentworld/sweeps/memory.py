@@ -1,0 +1,274 @@
+"""Hash the variables and caches that a model can reach at the start of a sweep.
+
+No hook has seen where these values came from: a command line, a notebook's cell, or a file that was read earlier. They
+are therefore compared themselves. Code that looks a name up at run time can reach every variable of a module.
+
+A function's cache counts with its content, unless an earlier sweep has filled it from inputs that are still current.
+Those inputs then take its place, so that a process with a warm cache and one with a cold cache share their results.
+If those inputs have changed, the cache is emptied again.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import gc
+import importlib.util
+import itertools
+import os
+import re
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from agentworld.modules import read_rule_file
+from agentworld.sweeps.inputs import (
+    PATH_KINDS,
+    UNKNOWN,
+    Input,
+    Inputs,
+    find_type,
+    hash_data,
+    hash_database,
+    hash_file,
+    hash_matches,
+    hash_text,
+)
+from agentworld.sweeps.sources import MAIN_MODULES, find_spec, hash_source, list_namespaces
+from agentworld.sweeps.values import CACHED_FUNCTION, Hasher
+
+_DYNAMIC_IMPORTS = {"import_module", "__import__", "resolve_name"}
+_EMPTY_VALUES: tuple[object, ...] = (None, [], {}, set())
+_DYNAMIC_GLOBALS = {"globals", "eval", "exec"}
+_INTERPRETER_VARIABLE = re.compile(r"__\w+__|_+|_i*\d*|_[iod]h|In|Out|exit|quit|get_ipython|@.*")
+_filled_caches: WeakKeyDictionary[Any, tuple[str, str, Inputs]] = WeakKeyDictionary()
+"""For each cached function, its content after a sweep, its version before, and the inputs of that sweep."""
+
+
+def find_on_disk(kind: str, path: str) -> str | None:
+    """Return the current version of an input that has a path."""
+    if kind == "rules":
+        return read_rule_file(path).origin.digest
+    readers = {
+        "file": hash_file,
+        "code": hash_source,
+        "data": hash_data,
+        "database": hash_database,
+        "path": find_type,
+        "pattern": hash_matches,
+    }
+    return readers[kind](path)
+
+
+class Memory:
+    """The ``inputs`` of a model that are in this process's memory.
+
+    ``imported`` names the variables that a worker gets by importing a module, and not from the caller. ``can_remember``
+    is false if one run has no way to leave a value for the next. ``problems`` describes objects with hidden state.
+    """
+
+    def __init__(self, model: object):
+        self.model = function = model
+        while isinstance(function, functools.partial):
+            function = function.func
+        module = str(getattr(function, "__module__", ""))
+        namespace = getattr(function, "__globals__", None) or getattr(sys.modules.get(module), "__dict__", {})
+        self.root: str = os.path.dirname(os.path.abspath(namespace.get("__file__") or "notebook"))
+        self.model_name = getattr(function, "__qualname__", type(function).__qualname__)
+        self.inputs: Inputs = {}
+        self.imported: set[Input] = set()
+        self.problems: list[str] = []
+        self.can_remember = False
+        self._hasher = Hasher(module.partition(".")[0], self.root)
+        self._visited: dict[tuple[int, str], object] = {}
+        self._caches: dict[Any, str] = {}
+        self._unresolved: list[Any] = []
+        self._parameters: dict[str, object] = {}
+        self.empty_values = {self._hasher.hash(value) for value in _EMPTY_VALUES}
+        self._hasher.has_mutable = False
+
+    def add_model(self) -> None:
+        self.inputs["model", "code, closure or bound arguments"] = self.add(self.model, "the model")
+
+    def add(self, value: object, place: str) -> str:
+        """Return the hash of a value, and add the variables that its code can reach."""
+        digest = self._hash(value, place)
+        if self._hasher.found and value is not self.model:
+            self._parameters[digest] = value
+        while self._hasher.found:
+            found = self._hasher.found.pop()
+            if not self._is_new(found, ""):
+                continue
+            if isinstance(found, CACHED_FUNCTION):
+                self._add_cache(found)
+            elif isinstance(found, ModuleType):
+                self._add_namespace(vars(found))
+            elif self._hasher.is_own(found.__globals__):
+                self._add_globals(found)
+        self._resolve_caches()
+        self.can_remember |= self._hasher.has_mutable
+        return digest
+
+    def has_changed(self) -> bool:
+        """Return whether a run may have left a value in a variable or a cache."""
+        now = Memory(self.model)
+        now.add_model()
+        for value in self._parameters.values():
+            now.add(value, "a parameter")
+        return now.inputs != self.inputs or UNKNOWN in now.inputs.values()
+
+    def explain_caches(self, inputs: Inputs) -> None:
+        """Remember that the current content of the caches was computed from ``inputs``."""
+        for function, version in self._caches.items():
+            content = self._hash_content(function)
+            if content != version:
+                _filled_caches[function] = content, version, self.inputs | inputs
+
+    def _hash(self, value: object, *trail: str) -> str:
+        """Hash a value. Without a trail, the model may never use it, so hidden state is no reason to refuse it."""
+        self._hasher.problems.clear()
+        self._hasher.has_hidden = False
+        digest = self._hasher.hash(value, *trail)
+        if trail:
+            self.problems += self._hasher.problems
+        return UNKNOWN if self._hasher.has_hidden else digest
+
+    def _is_new(self, owner: object, name: str) -> bool:
+        is_new = (id(owner), name) not in self._visited
+        self._visited[id(owner), name] = owner
+        return is_new
+
+    def _put(self, item: Input, version: str) -> None:
+        other = self.inputs.get(item, version)  # closures and reloaded modules can share a name
+        self.inputs[item] = UNKNOWN if UNKNOWN in (other, version) else version
+        if self.inputs[item] not in (UNKNOWN, other):
+            self.inputs[item] = hash_text((other, version))
+
+    def _add_cache(self, function: Any) -> None:
+        self._caches[function] = self._hash(_list_cached(function))
+        self._unresolved.append(function)
+
+    def _hash_content(self, function: Any) -> str:
+        return Hasher(self._hasher.own_package, self.root).hash(_list_cached(function))
+
+    def _resolve_caches(self) -> None:
+        """Add the caches. This comes last, because a cached value may stem from a variable that has changed since."""
+        while self._unresolved:
+            function = self._unresolved.pop()
+            after, before, inputs = _filled_caches.get(function, ("", "", {}))
+            is_explained = bool(after) and self._hash_content(function) == after
+            if is_explained and all(itertools.starmap(self._is_current, inputs.items())):
+                self._caches[function] = before
+                self.inputs |= {item: version for item, version in inputs.items() if item[0] in PATH_KINDS}
+            elif is_explained and before in self.empty_values:
+                function.cache_clear()
+                self._caches[function] = before
+            self._put(("cache", getattr(function, "__qualname__", "a function")), self._caches[function])
+
+    def _is_current(self, item: Input, version: str | None) -> bool:
+        if item[0] in PATH_KINDS:
+            return find_on_disk(*item) == version
+        return version != UNKNOWN and (item[0] != "variable" or self.inputs.get(item, version) == version)
+
+    def _add_namespace(self, namespace: Mapping[str, Any]) -> None:
+        if self._hasher.is_own(namespace):
+            self.can_remember = True
+            names = list(itertools.filterfalse(_INTERPRETER_VARIABLE.fullmatch, namespace))
+            for name in names:
+                self._add_variable(namespace, name)
+            self.inputs["model", f"list of the names in {namespace.get('__name__')}"] = hash_text(sorted(names))
+
+    def _add_variable(self, namespace: Mapping[str, Any], name: str, *trail: str) -> None:
+        if name in ("__name__", "__file__") or not self._is_new(namespace, name):
+            return
+        module = str(namespace.get("__name__"))
+        item = "variable", f"{'__main__' if module in MAIN_MODULES else module}.{name}"
+        self._put(item, self._hash(namespace[name], *trail) if name in namespace else "undefined")
+        is_imported = module == "__mp_main__" or getattr(sys.modules.get(module), "__dict__", None) is namespace
+        if is_imported and name in namespace:
+            self.imported.add(item)
+
+    def _add_globals(self, function: FunctionType) -> None:
+        namespace, steps = function.__globals__, list(_list_instructions(function.__code__))
+        if namespace.get("__name__") in MAIN_MODULES and "__file__" in namespace and self._is_new(namespace, ""):
+            self.inputs["model", "script"] = hash_source(namespace["__file__"])
+            if namespace["__name__"] == "__mp_main__":
+                self.imported.add(("model", "script"))
+        for index, step in enumerate(steps):
+            if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                self._add_reference(namespace, steps[index:])
+            elif step.opname == "IMPORT_NAME":
+                name = "." * steps[index - 2].argval + step.argval
+                self._add_import(name, namespace.get("__package__"), members=steps[index - 1].argval)
+            is_nonlocal = step.opname == "STORE_DEREF" and step.argval in function.__code__.co_freevars
+            self.can_remember |= is_nonlocal or step.opname in ("STORE_GLOBAL", "STORE_ATTR")
+        names = {step.argval for step in steps if step.opcode in dis.hasname}
+        if any(namespace.get(name) is importlib.import_module for name in names):
+            names.add("import_module")
+        self.can_remember |= bool(names & {"setattr", "vars", "__dict__", *_DYNAMIC_IMPORTS})
+        if names & _DYNAMIC_IMPORTS or names >= {"sys", "modules"}:
+            self._add_all_modules()
+        if names >= {"sys", "modules"}:
+            self._add_namespace(namespace)
+
+    def _add_all_modules(self) -> None:
+        names = [
+            name for name, other in list_namespaces().items() if other.get("__file__") and self._hasher.is_own(other)
+        ]
+        names = sorted(set(names) - set(MAIN_MODULES))
+        self._hasher.found += [sys.modules[name] for name in names]
+        self.inputs["model", "list of imported modules"] = hash_text(names)
+
+    def _add_reference(self, namespace: Mapping[str, Any], steps: Sequence[dis.Instruction]) -> None:
+        """Add the variable that an expression such as ``settings.prices.FEE`` reads."""
+        name = steps[0].argval
+        if name in _DYNAMIC_GLOBALS:
+            self._add_namespace(namespace)
+        for step in itertools.takewhile(lambda step: step.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[1:]):
+            module = namespace.get(name)
+            if not (
+                isinstance(module, ModuleType) and self._hasher.is_own(vars(module)) and step.argval in vars(module)
+            ):
+                break
+            self._put(("variable", f"{namespace.get('__name__')}.{name}.__name__"), module.__name__)
+            namespace, name = vars(module), step.argval
+        self._add_variable(namespace, name, "the model", name)
+
+    def _add_import(self, name: str, package: str | None, *, members: Sequence[str] | None) -> None:
+        """Add a module that a function imports in its body. A program may have changed its variables already."""
+        try:
+            name = importlib.util.resolve_name(name, package)
+            spec = find_spec(name)
+            outcome = "found" if spec else "missing"
+            self.can_remember |= spec is None
+            if spec and self._hasher.is_own({"__name__": name, "__file__": spec.origin if spec.has_location else None}):
+                module = __import__(name, fromlist=members or ())
+                for member in members or ():
+                    self._add_variable(vars(module), member, "the model", member)
+                if not members or "__getattr__" in vars(module):
+                    self._hasher.found.append(module)
+        except Exception as error:  # noqa: BLE001 - a run that reaches the import gets the error itself
+            outcome, self.can_remember = type(error).__name__, True
+        self.inputs["model", f"import of {name}"] = outcome
+
+
+def _list_cached(function: Any) -> list[object]:
+    """Return the arguments and results in a ``functools`` cache, which only the garbage collector can list."""
+    if not function.cache_info().currsize:
+        return []
+    parts = [part for part in gc.get_referents(function) if part is not vars(function)]
+    # A bounded cache lists its entries one by one, and has a dict of internal links to them.
+    return [part for part in parts if not _is_index(part)]
+
+
+def _is_index(part: object) -> bool:
+    return type(part) is dict and type(next(iter(part.values()), None)).__name__ == "_lru_list_elem"
+
+
+def _list_instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    yield from (step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG")
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _list_instructions(constant)

@@ -1,0 +1,257 @@
+"""Record the inputs of the runs that one process performs for a sweep.
+
+A run can use data that an earlier run has left in a cache, without opening any file. It therefore inherits the inputs
+of the earlier runs in its process. A worker outlives a sweep, so it also passes inputs on to the next sweep, if the
+model's variables or caches are no longer as the worker first saw them.
+"""
+
+from __future__ import annotations
+
+import functools
+import glob
+import math
+import os
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import field
+from pathlib import Path
+
+from agentworld.file_tracking import Access, RuleFile, track_files, untracked
+from agentworld.sweeps.hooks import observing
+from agentworld.sweeps.inputs import UNKNOWN, Input, Inputs, describe
+from agentworld.sweeps.memory import Memory, find_on_disk
+from agentworld.sweeps.sources import list_imported
+from agentworld_core.bounded_dict import BoundedDict
+from agentworld_core.dataclass import dataclass
+
+_CONTENT_KINDS = ("file", "data", "database")
+_CLOCK_TICK_S = 0.01
+_MAX_INHERITED = 200
+_lock = threading.RLock()
+_own_sweeps: dict[tuple[int, str], Recorder] = {}
+_served_sweeps: BoundedDict[str, Recorder] = BoundedDict(max_size=4)
+_first_values: Inputs = {}
+_possible_sources: dict[Input, Inputs] = {}
+"""For each variable and cache of a worker, the inputs that were read since it last had its first value."""
+_first_working_directory = functools.cache(os.getcwd)
+
+
+@dataclass
+class Usage:
+    """The ``inputs`` of one run.
+
+    The sweep has itself written those in ``written``. Those in ``changed`` had several versions during the run.
+    ``rules`` has the rule files that the process read for the first time. ``root`` is the directory of the model.
+    """
+
+    inputs: Inputs = field(default_factory=dict)
+    written: set[Input] = field(default_factory=set)
+    changed: set[Input] = field(default_factory=set)
+    rules: dict[str, RuleFile] = field(default_factory=dict)
+    root: str = ""
+
+
+class Recorder:
+    """The state of a sweep in one process. Relative paths refer to ``directory``."""
+
+    def __init__(self, sweep: str, memory: Memory, *, directory: str):
+        self.sweep, self.memory, self.directory = sweep, memory, directory
+        self.rules: dict[str, RuleFile] = {}
+        self.seen: Inputs = {}
+        self.written_paths: set[str] = set()
+        self.written: set[Input] = set()
+        self._imported = list_imported({})
+        self._module_count = len(sys.modules)
+        self._inheritance_limit = _MAX_INHERITED
+
+    def receive(self, files: Mapping[str, RuleFile], run: Mapping[str, object]) -> None:
+        """Prepare a run that came through an executor. In the caller's process, there is nothing to do."""
+
+    @contextmanager
+    def record(self) -> Iterator[Usage]:
+        """Observe one run. The usage is complete when the context ends."""
+        run = _Run(self)
+        try:
+            with observing(), track_files(run):
+                yield run.usage
+        finally:
+            with untracked(), _lock:
+                run.finish()
+                self._complete(run.usage)
+
+    def _complete(self, usage: Usage) -> None:
+        if len(sys.modules) != self._module_count or any(kind == "code" for kind, _ in usage.inputs):
+            self._module_count, self._imported = len(sys.modules), list_imported(self.seen)
+        # Libraries have caches too, but not for rule files. A file that an earlier run has written is also a cache.
+        inherits_all = self.memory.can_remember or any(kind in _CONTENT_KINDS for kind, _ in usage.inputs)
+        inherits_all |= any(kind == "code" for kind, _ in self._imported)  # a module that the memory may not cover
+        inherited = {
+            item: version
+            for item, version in self.seen.copy().items()
+            if inherits_all or item[0] not in ("rules", "path")
+        }
+        self.seen |= usage.inputs  # another thread may have limited the inheritance during this run
+        usage.inputs = self._imported | inherited | usage.inputs
+        usage.written = self.written & usage.inputs.keys()
+        if len(self.seen) > self._inheritance_limit:
+            self._limit_inheritance()
+
+    def _limit_inheritance(self) -> None:
+        """Forget inputs that no variable can hold. If each run has its own file, results would keep growing."""
+        if self._has_changed_memory():
+            self._inheritance_limit *= 2
+            return
+        for item in list(self.seen)[_MAX_INHERITED // 2 :]:
+            self.seen.pop(item, None)
+
+    def _has_changed_memory(self) -> bool:
+        # The memory has no inputs if the results are not kept.
+        return bool(self.memory.inputs) and self.memory.has_changed()
+
+
+class _WorkerRecorder(Recorder):
+    def receive(self, files: Mapping[str, RuleFile], run: Mapping[str, object]) -> None:
+        """Adopt the caller's rule files. Raises RuntimeError if this worker may have cached an outdated input."""
+        with _lock:
+            if not self.memory.inputs:
+                self.memory.add_model()
+            for value in filter(callable, run.values()):
+                self.memory.add(value, "a parameter")
+            for path, file in files.items():
+                version = self.seen.get(("rules", path))
+                if version not in (None, file.origin.digest) and self._has_changed_memory():
+                    raise _build_outdated_error(("rules", path))
+                if version != file.origin.digest:
+                    self.seen.pop(("rules", path), None)
+            self.rules |= files
+            for item in self._list_lasting():
+                self._inherit(item)
+
+    def _list_lasting(self) -> list[Input]:
+        return [item for item in self.memory.inputs if item in self.memory.imported or item[0] == "cache"]
+
+    def _inherit(self, variable: Input) -> None:
+        sources, value = _possible_sources.get(variable, {}), self.memory.inputs[variable]
+        if sources is not self.seen and _first_values.setdefault(variable, value) != value:
+            for item, version in sources.copy().items():
+                if item[0] in _CONTENT_KINDS and find_on_disk(*item) != version:
+                    raise _build_outdated_error(item)
+                self.seen.setdefault(item, version)
+        _possible_sources[variable] = self.seen
+
+    def _has_changed_memory(self) -> bool:
+        was_changed = any(self.memory.inputs[item] != _first_values.get(item) for item in self._list_lasting())
+        return was_changed or self.memory.has_changed()
+
+    def _complete(self, usage: Usage) -> None:
+        super()._complete(usage)
+        # An empty variable holds no data. It is usually a cache, which the caller may have filled for itself.
+        values = {item: _first_values[item] for item in self.memory.imported}
+        usage.inputs |= {item: value for item, value in values.items() if value not in self.memory.empty_values}
+
+
+def _build_outdated_error(item: Input) -> RuntimeError:
+    return RuntimeError(f"a worker may have cached another version of {describe(item)}; restart the workers")
+
+
+@contextmanager
+def record_sweep(memory: Memory) -> Iterator[Recorder]:
+    """Yield the recorder of a sweep that this process has started."""
+    with untracked():
+        recorder = Recorder(uuid.uuid4().hex, memory, directory=os.getcwd())
+    _own_sweeps[os.getpid(), recorder.sweep] = recorder
+    try:
+        yield recorder
+    finally:
+        del _own_sweeps[os.getpid(), recorder.sweep]
+        memory.explain_caches(recorder.seen)
+
+
+def find_recorder(sweep: str, model: object, *, directory: str | None) -> Recorder:
+    """Return this process's recorder for a sweep. ``directory`` is that of the caller, if this process shares it."""
+    with _lock:
+        recorder = _own_sweeps.get((os.getpid(), sweep)) or _served_sweeps.get(sweep)
+        if recorder is None:
+            recorder = _WorkerRecorder(sweep, Memory(model), directory=directory or _first_working_directory())
+            _served_sweeps[sweep] = recorder
+        return recorder
+
+
+class _Run:
+    """The tracker of one run. A file that the run has created is no input, even if the run reads it afterward."""
+
+    def __init__(self, recorder: Recorder):
+        self.usage = Usage(root=recorder.memory.root)
+        self._recorder = recorder
+        self._writes: dict[Access, set[str]] = {"create": set(), "modify": set(), "update": set()}
+        self._subprocess_start = math.inf
+
+    def note(self, access: Access, path: str) -> None:
+        if access in ("subprocess", "unknown"):
+            self._subprocess_start = min(self._subprocess_start, time.time() - _CLOCK_TICK_S)
+            self._add((access, path), UNKNOWN)
+        elif access in self._writes:
+            self._writes[access].add(os.path.realpath(path))
+            self._recorder.written_paths.add(os.path.realpath(path))
+        elif not self._is_created(os.path.realpath(path)):
+            item = access, self._name(access, path)
+            if item not in self.usage.inputs or access == "path":
+                self._add(item, find_on_disk(access, path))
+
+    def choose_rules(self, on_disk: RuleFile) -> RuleFile:
+        path = self._name("rules", on_disk.origin.path)
+        real_path = os.path.realpath(path)
+        parts = {os.path.join(os.path.dirname(real_path), name) for name in on_disk.names}
+        file = self._recorder.rules.get(path)
+        if any(map(self._may_be_output, parts)) or self._is_created(real_path):
+            self._recorder.written.add(("rules", path))  # the model generates its rules
+            file = file if file and on_disk.origin.digest is None else on_disk
+        elif file is None and isinstance(on_disk.content, Exception):
+            file = on_disk
+        elif file is None:
+            file = self.usage.rules[path] = self._recorder.rules.setdefault(path, on_disk)
+        self._add(("rules", path), file.origin.digest)
+        return file
+
+    def finish(self) -> None:
+        """Separate the outputs of the run from its inputs, and detect files that were edited while it ran."""
+        for item, version in self.usage.inputs.copy().items():
+            kind, path = item[0], os.path.join(self._recorder.directory, item[1])
+            if kind in ("rules", "code", "subprocess", "unknown"):
+                continue
+            real_path = os.path.realpath(path)
+            has_changed = find_on_disk(kind, path) != version
+            is_written = any(real_path in paths for paths in self._writes.values())
+            is_written |= kind in ("data", "database") and has_changed and version is None
+            if is_written or self._may_be_output(real_path):
+                self._recorder.written.add(item)
+            elif has_changed and kind in _CONTENT_KINDS:
+                self.usage.changed.add(item)
+            if real_path in self._writes["update"] or (is_written and (version is None or kind == "path")):
+                del self.usage.inputs[item]
+                self._recorder.seen.pop(item, None)
+
+    def _add(self, item: Input, version: str | None) -> None:
+        self.usage.inputs[item] = self._recorder.seen[item] = version
+
+    def _name(self, kind: str, path: str) -> str:
+        directory = os.getcwd()
+        if directory == self._recorder.directory:
+            return path
+        return os.path.join(glob.escape(directory) if kind == "pattern" else directory, path)
+
+    def _may_be_output(self, path: str) -> bool:
+        """Return whether this process has written a file during the sweep, or a subprocess of this run may have."""
+        if path in self._recorder.written_paths:
+            return True
+        try:
+            return os.stat(path).st_ctime >= self._subprocess_start
+        except OSError:
+            return self._subprocess_start < math.inf
+
+    def _is_created(self, path: str) -> bool:
+        return not self._writes["create"].isdisjoint([path, *map(str, Path(path).parents)])

@@ -1,0 +1,117 @@
+"""Hold the one version of each input that a sweep uses, and compare kept and new results with it."""
+
+from __future__ import annotations
+
+import functools
+import importlib.metadata
+import os
+import sys
+
+from agentworld.file_tracking import RuleFile
+from agentworld.modules import read_rule_file
+from agentworld.sweeps.inputs import PATH_KINDS, UNKNOWN, Input, Inputs, describe
+from agentworld.sweeps.memory import find_on_disk
+from agentworld.sweeps.recording import Recorder, Usage
+from agentworld.sweeps.sources import find_importable, list_imported
+
+
+class Versions:
+    """The caller's view of a sweep's inputs. The first result that has used an input fixes its version."""
+
+    def __init__(self, recorder: Recorder, *, keeps_results: bool):
+        self._recorder, self._keeps_results = recorder, keeps_results
+        self._own: Inputs = {}
+        self._imported = list_imported({})
+        self._fixed: Inputs = {}
+        self._written: set[Input] = set()
+        self._find_current = functools.cache(self._look_up)
+        if keeps_results:
+            self._own["package", "agent-world"] = importlib.metadata.version("agent-world")
+            self._own["package", "Python"] = str(sys.version_info[:2])
+            self._own |= recorder.memory.inputs
+            self._fixed = {item: version for item, version in self._imported.items() if item[0] == "module"}
+
+    def find_change(self, usage: Usage) -> str | None:
+        """Return the reason why a kept result cannot be reused, if there is one."""
+        for item, version in usage.inputs.items():
+            current = self._find_current(item, usage.root)
+            if UNKNOWN in (version, current):
+                return f"{describe(item)} cannot be checked"
+            # The result has all that its process had loaded, which includes the code of other runs and programs.
+            if current != version and (current is not None or item[0] in PATH_KINDS):
+                return f"{describe(item)} {'is missing' if current is None else 'has changed'}"
+        return None
+
+    def reuse(self, usage: Usage) -> None:
+        """Make the remaining runs use the same inputs as a kept result."""
+        self._fixed |= {item: version for item, version in usage.inputs.items() if item[0] != "package"}
+
+    def find_outdated_rules(self, usage: Usage, *, is_local: bool) -> dict[str, RuleFile]:
+        """Return the sweep's version of each rule file that a worker lacked, or had a different copy of."""
+        if is_local:
+            for path, file in usage.rules.items():
+                self._recorder.rules.setdefault(path, file)
+        paths = [path for kind, path in usage.inputs if kind == "rules"]
+        paths = [path for path in paths if ("rules", path) not in usage.written or not usage.inputs["rules", path]]
+        files = {path: self._read_rules(path) for path in paths}
+        return {
+            path: file for path, file in files.items() if file.origin.digest not in (None, usage.inputs["rules", path])
+        }
+
+    def admit(self, usage: Usage) -> list[Warning]:
+        """Add the caller's inputs to those of a new result. Raises RuntimeError if it does not fit the others."""
+        self._written |= usage.written
+        doubts = []
+        for item, version in usage.inputs.items():
+            is_mixed = self._fixed.setdefault(item, version) != version or item in usage.changed
+            if is_mixed and item not in self._written:
+                doubts += self._report_mixture(item)
+            if item[0] == "variable" and self._own.get(item, version) != version:
+                doubts.append(
+                    f"a result cannot be reused, because {describe(item)} differs between a worker and the caller of "
+                    "batch_run; pass it as a parameter, or restart the process that has the old value"
+                )
+            if self._keeps_results and item[0] == "rules" and version and not os.path.exists(self._locate(item[1])):
+                doubts.append(
+                    "a result cannot be reused, because the caller of batch_run does not have its rule files; "
+                    "keep them at the paths that the model passes to World"
+                )
+        usage.inputs |= {item: version for item, version in self._own.items() if item not in usage.inputs}
+        return [UserWarning(doubt) for doubt in doubts]
+
+    def _report_mixture(self, item: Input) -> list[str]:
+        """Raise RuntimeError, or return a warning for a kind of input whose difference is often harmless."""
+        if item[0] == "module":
+            raise RuntimeError(
+                f"a worker has imported another version of {describe(item)} than the rest of the sweep; "
+                "give all processes the same file, and restart those that imported it before the last edit"
+            )
+        if item[0] in ("database", "path", "pattern", "package") or (item[0] == "variable" and not self._keeps_results):
+            return [f"{describe(item)} was not the same for all runs; if the rows depend on it, repeat the sweep"]
+        raise RuntimeError(
+            f"the sweep has stopped, because {describe(item)} has changed during it or differs between its workers; "
+            "start it again with one version"
+        )
+
+    def _locate(self, path: str) -> str:
+        return os.path.join(self._recorder.directory, path)
+
+    def _read_rules(self, path: str) -> RuleFile:
+        file = self._recorder.rules.get(path) or read_rule_file(self._locate(path))
+        return file if isinstance(file.content, Exception) else self._recorder.rules.setdefault(path, file)
+
+    def _look_up(self, item: Input, root: str) -> str | None:
+        kind, name = item
+        if kind in ("module", "package"):
+            return self._own.get(item) or self._imported.get(item) or find_importable(kind, name)
+        if kind not in PATH_KINDS:
+            return self._own.get(item)
+        if item in self._imported:
+            return self._imported[item]
+        version = self._read_rules(name).origin.digest if kind == "rules" else find_on_disk(kind, name)
+        if root == self._recorder.memory.root or not os.path.isabs(name):
+            return version
+        # The project was moved or copied. The model may name the old place, or derive the path from its own file.
+        moved = os.path.normpath(os.path.join(self._recorder.memory.root, os.path.relpath(name, root)))
+        versions = {version, find_on_disk(kind, moved)} - {None}
+        return "ambiguous" if len(versions) > 1 else next(iter(versions), None)
