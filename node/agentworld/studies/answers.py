@@ -105,12 +105,23 @@ class LiveAnswers(RecordedAnswers):
         identities = {key: _identify(model) for key, model in distinct.items()}
         self._callers = {agent: callers[id(model)] for agent, model in models.items()}
         self._identities = {agent: identities[id(model)] for agent, model in models.items()}
+        recorded = journal.options.get("model_hashes", {})
+        used = {answer.model for answer in journal.answers.values() if answer.round >= journal.first_round}
+        hashes = options["model_hashes"]
+        self._edited = sorted(name for name in used & hashes.keys() & recorded.keys() if hashes[name] != recorded[name])
 
     def begin(self, setup: dict[str, Any]) -> None:
         super().begin(setup)
         self._journal.begin(setup, self._options)
         if self.unused:
             self.display.show_notice(f"{self.record.path.parent}: reusing {len(self.unused)} recorded answers")
+
+    def check_edits(self) -> None:
+        """Raise StudyDiffers if a model was edited and no answer was missing. The result is that of the old model."""
+        if self._edited:
+            name = self._edited[0]
+            remedy = f"use a new directory, or keep the recorded answers by setting the model's `name` to {name!r}"
+            raise self.differs(f"the model {name} has changed since it gave its answers", remedy)
 
     def _check(self, question: Question, answer: Answer) -> None:
         super()._check(question, answer)
@@ -131,6 +142,9 @@ class LiveAnswers(RecordedAnswers):
             raise StudyStopped(f"the study has stopped: {_INTERRUPTED}")
         if not questions:
             return
+        while self._edited:  # the edit may be the repair that lets the study continue
+            origin = f"an earlier version of the model {self._edited.pop()}"
+            self.display.show_notice(f"{self.record.path.parent}: the recorded answers are from {origin}")
         self._journal.confirm_start()
         waiting = iter(questions)
         watching = asyncio.create_task(self._stop_at_interrupt())

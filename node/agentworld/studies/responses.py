@@ -41,6 +41,15 @@ class Reply:
         fields = {name: getattr(self, name) for name in ("answer", "usage", "failure", "error", "response")}
         return {name: value for name, value in fields.items() if value is not None}
 
+    @property
+    def text(self) -> str:
+        """The answer with its native tool calls. It is never empty, because some APIs reject an empty message."""
+        lines = [self.answer or ""]
+        message = field_at(self.response, "choices", 0, "message")
+        if field_at(message, "tool_calls") or field_at(message, "function_call"):
+            lines += [json.dumps({"call": {"tool": tool, "arguments": arguments}}) for tool, arguments in self.calls]
+        return "\n".join(lines).strip() or "(no answer)"
+
 
 def read_response(response: Any) -> Reply:
     """Return the meaning of a response. An answer that was cut off or filtered makes no call, even if it has one."""

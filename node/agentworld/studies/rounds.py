@@ -93,8 +93,8 @@ class _Game:
     async def _apply(self, answer: Answer) -> None:
         agent, reply = answer.agent, read_response(answer.response)
         self._results[agent] = "\n".join([await self._server.call_tool_as(agent, *call) for call in reply.calls])
-        self._histories[agent].append({"role": "assistant", "content": reply.answer or ""})
+        self._histories[agent].append({"role": "assistant", "content": reply.text})
         note = answer.request | answer.model_settings | reply.note | {"model": answer.model, "round": answer.round}
         self._server.note(agent, **note)
-        summary = reply.error or f"{reply.answer or ''} {self._results[agent]}"
+        summary = reply.error or f"{reply.text} {self._results[agent]}"
         self._answers.display.show_turn(answer.round, agent, summary=summary)

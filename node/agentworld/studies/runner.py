@@ -18,6 +18,7 @@ from agentworld.studies.display import Display
 from agentworld.studies.errors import StudyDiffers, StudyStopped
 from agentworld.studies.journal import ARCHIVE, Record, open_journal, read_record
 from agentworld.studies.legacy import play_legacy
+from agentworld.studies.model_code import hash_models
 from agentworld.studies.models import Model, name_of
 from agentworld.studies.rounds import Played, play
 from agentworld.world import World
@@ -81,6 +82,7 @@ async def run_study(
         "settings": design.settings,
         "flags": flags or {},
         "models": names,
+        "model_hashes": hash_models(assigned.values()),
         "concurrency": parse_integer(limits.concurrency, "concurrency", minimum=1),
         "token_budget": budget.max_tokens,
         "cost_budget": budget.max_cost,
@@ -93,6 +95,7 @@ async def run_study(
     ):
         answers = LiveAnswers(journal, display, models=assigned, budget=budget, options=options, stop=stop)
         played = await play(design, answers, transcripts=work)
+        answers.check_edits()
         has_all_prices = all(answer.model in names for answer in journal.answers.values())
         usage = usage_table(work, prices=budget.prices if has_all_prices else None)
         played.world.export(work / ARCHIVE)

@@ -191,7 +191,7 @@ class Memory:
             self.imported.add(item)
 
     def _add_globals(self, function: FunctionType) -> None:
-        namespace, steps = function.__globals__, list(_list_instructions(function.__code__))
+        namespace, steps = function.__globals__, list(list_instructions(function.__code__))
         if namespace.get("__name__") in MAIN_MODULES and "__file__" in namespace and self._is_new(namespace, ""):
             self.inputs["model", "script"] = hash_source(namespace["__file__"])
             if namespace["__name__"] == "__mp_main__":
@@ -267,8 +267,9 @@ def _is_index(part: object) -> bool:
     return type(part) is dict and type(next(iter(part.values()), None)).__name__ == "_lru_list_elem"
 
 
-def _list_instructions(code: CodeType) -> Iterator[dis.Instruction]:
+def list_instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions of compiled code, including those of nested functions."""
     yield from (step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG")
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _list_instructions(constant)
+            yield from list_instructions(constant)

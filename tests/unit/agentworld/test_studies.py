@@ -275,7 +275,63 @@ def run_one(rules, directory, seed):
 
 
 @pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.long)])
-def test_studies_run_in_a_sweep(study, undisturbed, tmp_path, processes):
+def test_studies_run_in_a_sweep(study, undisturbed, tmp_path, processes, capsys):
     parameters = {"rules": str(study.rules), "directory": str(tmp_path), "seed": [1, 2]}
     rows = batch_run(run_one, parameters, number_processes=processes, results=tmp_path / "kept")
     assert [row["root"] == undisturbed.state_root for row in rows] == [True, False]
+    assert batch_run(run_one, parameters, number_processes=processes, results=tmp_path / "kept") == rows
+    assert "reused 2 of 2" in capsys.readouterr().err
+
+
+MODEL = """
+import functools, json
+BASE, calls, log = 1, 0, []
+def choose(extra):
+    return sum(BASE + extra for _ in "x")
+def create(offset):
+    async def roll(request, bound, default=3):
+        global calls
+        calls += 1
+        log.append(request)
+        return json.dumps({"call": {"tool": "dice_roll", "arguments": {"divisor": choose(offset + bound + default)}}})
+    return roll
+model = functools.partial(create(4), bound=5)
+"""
+
+
+def define_model(old="", new=""):
+    namespace = {"__name__": "__main__"}
+    exec(MODEL.replace(old, new), namespace)
+    return namespace["model"]
+
+
+def test_a_finished_study_is_not_taken_for_the_result_of_an_edited_model(study, tmp_path, capsys):
+    short, model = replace(study, rounds=1), define_model()
+    for same in (model, model, define_model("def choose", "# a comment\ndef choose")):
+        short.run(tmp_path, same)
+    for edit in (("offset +", "offset *"), ("sum", "max"), ("1, 0", "2, 0"), ("3", "9"), ("4", "9"), ("5", "9")):
+        with pytest.raises(StudyDiffers, match="the model roll has changed"):
+            short.run(tmp_path, define_model(*edit))
+    repaired = define_model("5", "9")
+    for _ in range(2):
+        study.run(tmp_path, repaired)
+    assert capsys.readouterr().err.count("from an earlier version of the model roll") == 1
+    model.name = "roll"
+    study.run(tmp_path, model)
+
+
+def test_the_history_has_native_tool_calls_and_no_empty_message(study, tmp_path):
+    native = {"tool_calls": [{"function": {"name": "dice_roll", "arguments": '{"divisor": 7}'}}]}
+    messages = {"ada": native, "bob": native | {"content": "I roll."}, "cy": {"content": None}}
+    models = {agent: Scripted() for agent in AGENTS}
+    for agent, model in models.items():
+        model.response = {"choices": [{"message": messages[agent]}]}
+    replace(study, prompt=lambda turn: turn.history or "Begin").run(tmp_path, models)
+    call = '{"call": {"tool": "dice_roll", "arguments": {"divisor": 7}}}'
+    remembered = [model.requests[1]["messages"][1]["content"] for model in models.values()]
+    assert remembered == [call, f"I roll.\n{call}", "(no answer)"]
+
+
+def test_the_command_line_takes_any_long_timeout(study, recorded, capsys):
+    study.main(arguments=["resume", str(recorded), "--url", "http://127.0.0.1:1/v1", "--timeout", "86400"])
+    assert "state root" in capsys.readouterr().out
