@@ -24,6 +24,7 @@ MAIN_MODULES = (
     "agentworld.world",
     "agentworld.debugging",
     "agentworld.experiments",
+    "agentworld.studies",
     "agentworld.pettingzoo",
     "agentworld_client.agent",
     "agentworld_client.gateway",
@@ -87,7 +88,7 @@ def _find_definition(module_name: str, name: str) -> tuple[ast.stmt, str]:
     if name in definitions and not isinstance(definitions[name][0], ast.ImportFrom):
         return definitions[name]
     value = getattr(importlib.import_module(module_name), name)
-    if inspect.isclass(value) or inspect.isfunction(value):
+    if inspect.isclass(value) or inspect.isroutine(value):
         return _definitions(_statements(value.__module__))[value.__name__]
     for statement in _statements(module_name):
         if isinstance(statement, ast.ImportFrom) and statement.module:

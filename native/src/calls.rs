@@ -112,6 +112,24 @@ functions! {
     wasm_trap_delete(Pointer);
 }
 
+impl Wasmtime {
+    /// Calls an export that takes one or two floats and returns one.
+    ///
+    /// # Safety
+    ///
+    /// The addresses must be those of a live store's context and of such a function in it. No other thread may use it.
+    pub unsafe fn call_with_floats(&self, context: usize, function: usize, arguments: [f64; 2]) -> FastResult<f64> {
+        let (mut values, mut trap) = (arguments.map(|number| Value { all: [number.to_bits().to_le(), 0] }), null_mut());
+        // SAFETY: see above. `values` has room for the arguments and the result.
+        unsafe {
+            let error =
+                (self.wasmtime_func_call_unchecked)(context as _, function as _, values.as_mut_ptr(), 2, &mut trap);
+            self.check(error, trap, &mut 0)?;
+            Ok(f64::from_bits(u64::from_le(values[0].i64)))
+        }
+    }
+}
+
 pub static WASMTIME: OnceLock<Wasmtime> = OnceLock::new();
 
 /// Binds the extension to the loaded wasmtime library, and returns the address of the host callback.

@@ -9,6 +9,7 @@ use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyList, PyString, PyTuple, P
 use crate::cbor::{self, Abort, FastResult, Reader};
 use crate::instances::Instances;
 use crate::rules::Rules;
+use crate::texts::{NewTexts, Texts};
 use crate::writing::encode_with;
 
 /// The maximum nesting depth of schemaless data. It must equal `codec_plans.MAX_DEPTH`.
@@ -231,6 +232,15 @@ impl Schema {
 }
 
 pub fn decode_value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> FastResult<Bound<'py, PyAny>> {
+    decode_with_texts(py, reader, depth, &mut NewTexts)
+}
+
+pub fn decode_with_texts<'py>(
+    py: Python<'py>,
+    reader: &mut Reader<'_>,
+    depth: usize,
+    texts: &mut impl Texts,
+) -> FastResult<Bound<'py, PyAny>> {
     if depth > MAX_DEPTH {
         return Err(Abort::Fallback);
     }
@@ -242,23 +252,27 @@ pub fn decode_value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize)
         cbor::UNSIGNED => Ok(int(py, argument)),
         cbor::NEGATIVE => negative(py, argument),
         cbor::BYTES => Ok(PyBytes::new(py, reader.content(argument)?).into_any()),
-        cbor::TEXT => Ok(PyString::new(py, reader.text_content(argument)?).into_any()),
+        cbor::TEXT => Ok(texts.text(py, reader.content(argument)?, false)?.into_any()),
         cbor::LIST => {
             let count = reader.open(argument)?;
-            let items = (0..count).map(|_| decode_value(py, reader, depth + 1)).collect::<FastResult<Vec<_>>>()?;
+            let mut items = Vec::with_capacity(count.min(64)); // the count is only a claim so far
+            for _ in 0..count {
+                items.push(decode_with_texts(py, reader, depth + 1, texts)?);
+            }
             reader.close();
             Ok(PyList::new(py, items)?.into_any())
         }
         cbor::MAP => {
             let count = reader.open(argument)?;
             let map = PyDict::new(py);
-            let mut previous = "";
+            let mut previous: &[u8] = &[];
             for index in 0..count {
-                let key = reader.text()?;
+                let length = reader.argument(cbor::TEXT)?;
+                let key = reader.content(length)?;
                 if index > 0 && (key.len(), key) <= (previous.len(), previous) {
                     return Err(Abort::Fallback); // the keys are not in canonical order, or one is duplicated
                 }
-                map.set_item(PyString::new(py, key), decode_value(py, reader, depth + 1)?)?;
+                map.set_item(texts.text(py, key, true)?, decode_with_texts(py, reader, depth + 1, texts)?)?;
                 previous = key;
             }
             reader.close();

@@ -45,6 +45,8 @@ pub struct RecordCodec {
 
 type Constant = (Py<PyAny>, Option<Vec<u8>>);
 
+type FieldDescription<'py> = (String, Bound<'py, PyAny>, Option<Py<PyType>>, Option<Constant>);
+
 #[pymethods]
 impl RecordCodec {
     /// Each field has its encoded name, its slot descriptor, its type or None, and its constant or None.
@@ -52,7 +54,7 @@ impl RecordCodec {
     fn new(
         class: Bound<'_, PyType>,
         key_parts: Vec<String>,
-        fields: Vec<(String, Bound<'_, PyAny>, Option<Py<PyType>>, Option<Constant>)>,
+        fields: Vec<FieldDescription<'_>>,
         is_bare: bool,
     ) -> PyResult<Self> {
         if !(1..=3).contains(&key_parts.len()) || (is_bare && fields.len() != 1) {

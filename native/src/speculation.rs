@@ -119,6 +119,7 @@ type CallResult = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 ///
 /// Each input is a pair of the bytes before and after the module's state. `prefix` is the key prefix of its rows.
 #[pyfunction]
+#[allow(clippy::too_many_arguments)] // they are those of the Python function
 pub fn call_in_a_row(
     py: Python<'_>,
     engine: usize,

@@ -32,6 +32,7 @@ pub fn require(condition: bool) -> FastResult<()> {
 }
 
 /// Casts an object to exactly the type `T`. Falls back for any other type, including subclasses.
+#[inline]
 pub fn exact_type<'a, 'py, T: pyo3::PyTypeInfo>(item: &'a Bound<'py, PyAny>) -> FastResult<&'a Bound<'py, T>> {
     item.cast_exact::<T>().map_err(|_| Abort::Fallback)
 }
@@ -173,7 +174,7 @@ fn write_map(map: &Bound<'_, PyDict>, out: &mut Vec<u8>, depth: isize) -> FastRe
 }
 
 /// Returns the UTF-8 of a string. Falls back if it contains a lone surrogate, which cannot be encoded.
-fn text_of<'a>(text: &'a Bound<'_, PyString>) -> FastResult<&'a str> {
+pub fn text_of<'a>(text: &'a Bound<'_, PyString>) -> FastResult<&'a str> {
     text.to_str().map_err(|_| Abort::Fallback)
 }
 
@@ -186,6 +187,7 @@ fn int_of(number: &Bound<'_, PyInt>) -> FastResult<(u8, u64)> {
     }
 }
 
+#[inline]
 pub fn write_text(out: &mut Vec<u8>, text: &str) {
     write_head(out, cbor::TEXT, text.len() as u64);
     out.extend_from_slice(text.as_bytes());

@@ -23,7 +23,7 @@ else:
     _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
-INTERFACE = 11
+INTERFACE = 12
 _ACTION_SCHEMA_NUMBER = 1
 _SEED_BYTES = 32
 

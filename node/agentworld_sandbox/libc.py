@@ -17,6 +17,7 @@ from wasmtime import _bindings as native
 
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_sandbox.engine import compiling
+from agentworld_sandbox.host import address_of
 from agentworld_sandbox.thread_stack import run_with_large_stack
 
 
@@ -28,10 +29,20 @@ def _instantiate() -> tuple[wasmtime.Store, wasmtime.Instance]:
         return store, wasmtime.Instance(store, module, [])
 
 
+def _find_export(name: str) -> tuple[wasmtime.Store, Any]:
+    store, instance = run_with_large_stack(_instantiate)
+    return store, instance.exports(store)[name]
+
+
+def locate_function(name: str) -> tuple[int, int, object]:
+    """Return the addresses of the store's context and of an export, for the Rust extension, and the owner of both."""
+    store, export = _find_export(name)
+    return address_of(store._context()), ctypes.addressof(export._func), (store, export)  # noqa: SLF001
+
+
 def load_function(name: str) -> Callable[..., Any]:
     """Return an export as a function of one or two numbers. All exports share one instance, so call one at a time."""
-    store, instance = run_with_large_stack(_instantiate)
-    export: Any = instance.exports(store)[name]
+    store, export = _find_export(name)
     values = (native.wasmtime_val_raw_t * 2)()
     number_type: Any = ctypes.c_double if export.type(store).results[0] == wasmtime.ValType.f64() else ctypes.c_int32
     first, second = (number_type.from_buffer(value) for value in values)

@@ -1,4 +1,4 @@
-"""The speed of the fast mode on three models, relative to Mesa's own examples of them, and the cost of a new world."""
+"""The speed of the fast mode on six models, relative to Mesa, and the cost of a new world."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
 from statistics import mean, median
-from typing import Any, NamedTuple
 
 from agentworld.world import World
+from tests.bench.mesa_models import COMPARISONS, FAST, Comparison, Simulation
 from tests.bench.report import CPU_TIME, ROOT, Result
 
 # The examples cannot be imported by name, because libp2p installs a package named "examples".
 BOLTZMANN = runpy.run_path(str(ROOT / "examples/boltzmann/run.py"))
-WOLF_SHEEP = runpy.run_path(str(ROOT / "examples/wolf_sheep/run.py"))
 # The description and the goal of each form of Boltzmann wealth.
 FORMS = {"ByAction": ("one action per agent", 1 / 4), "ByRule": ("one rule steps all agents", 1 / 2)}
 SIZES = (1_000, 10_000)
@@ -25,30 +24,6 @@ AGENT_STEPS_PER_RUN = 50_000
 # With 1,000 agents, the Gini coefficients of two runs of the same model differ by about 0.015.
 MAX_GINI_DIFFERENCE = 0.08
 PAIRS = 9
-RUNS_PER_PAIR = 3
-MAX_OUTCOME_DIFFERENCE = 0.25
-"""The share by which the mean outcomes of the two sides may differ, over all runs."""
-NODES, OUTBREAK = 200, 10
-FAST = {"fast": True, "record": False}
-
-
-class Simulation(NamedTuple):
-    """One run of a model. ``outcome`` returns a figure that shows whether both sides simulate the same thing."""
-
-    step: Callable[[], object]
-    count_agents: Callable[[], int]
-    outcome: Callable[[], float]
-
-
-class Comparison(NamedTuple):
-    """A model whose runs are short, so that each side repeats them with many seeds."""
-
-    case: str
-    create_ours: Callable[[int], Simulation]
-    create_theirs: Callable[[int], Simulation]
-    steps: int
-    goal: float
-    headline: bool = False
 
 
 def compare_with_mesa(work_dir: Path, quick: bool) -> list[Result]:
@@ -63,6 +38,13 @@ def compare_with_mesa(work_dir: Path, quick: bool) -> list[Result]:
 
     The virus has 200 nodes with three links on average, ten of them infected. Each side does three new runs of 60
     steps. The mean final numbers of resistant nodes must agree within 25%.
+
+    Hegselmann-Krause and Deffuant have a small-world network of 1,000 nodes with ten links on average. Each side does
+    three new runs of 30 steps from the same opinions. The mean shifts of opinion must agree to nine digits, or for
+    Deffuant, which is random, within 5%.
+
+    Sugarscape starts with the same 200 traders on 50 x 50 cells. Each side does one new run of 40 steps. The numbers of
+    trades must agree within 10%.
 
     For Mesa, the model's step is timed. If one rule steps all agents, ``world.step`` with one beat is timed. With one
     action per agent, the time also includes shuffling the agents and creating their actions, and for wolf-sheep reading
@@ -117,97 +99,9 @@ def _compare_boltzmann(form: str, agents: int, quick: bool) -> Result:
     )
 
 
-def _create_wolf_sheep(form: str, seed: int) -> Simulation:
-    model = WOLF_SHEEP[form](sheep=60, wolves=40, side=25, seed=seed, **FAST)
-    return _with_mean_population(model.step, lambda: sum(model.count().values()))
-
-
-def _create_mesa_wolf_sheep(seed: int) -> Simulation:
-    from mesa.examples.advanced.wolf_sheep.agents import Sheep, Wolf
-    from mesa.examples.advanced.wolf_sheep.model import WolfSheep
-    from mesa.experimental.devs import ABMSimulator
-
-    simulator = ABMSimulator()  # it lets the grass grow again
-    model = WolfSheep(
-        width=25,
-        height=25,
-        initial_sheep=60,
-        initial_wolves=40,
-        sheep_reproduce=0.2,
-        wolf_reproduce=0.1,
-        sheep_gain_from_food=5,
-        wolf_gain_from_food=13,
-        grass_regrowth_time=20,
-        seed=seed,
-        simulator=simulator,
-    )
-    _stop_collecting(model)
-    by_type = model.agents_by_type
-    return _with_mean_population(lambda: simulator.run_for(1), lambda: len(by_type[Sheep]) + len(by_type[Wolf]))
-
-
-def _with_mean_population(step: Callable[[], object], count_agents: Callable[[], int]) -> Simulation:
-    counts: list[int] = []
-
-    def count_and_note() -> int:
-        counts.append(count_agents())
-        return counts[-1]
-
-    return Simulation(step, count_and_note, lambda: mean(counts))
-
-
-def _create_virus(seed: int) -> Simulation:
-    world = World(ROOT / "tests/bench/virus.py", seed=seed, strict=True, NODES=NODES, OUTBREAK=OUTBREAK, **FAST)
-    world.step(ms=1_000)  # the first beat creates the network
-
-    def count_resistant() -> int:
-        return sum(node["health"] == "resistant" for node in world.rows("virus", "nodes").values())
-
-    return Simulation(lambda: world.step(ms=1_000), lambda: NODES, count_resistant)
-
-
-def _create_mesa_virus(seed: int) -> Simulation:
-    from mesa.examples.basic.virus_on_network.model import VirusOnNetwork, number_resistant
-
-    model = VirusOnNetwork(num_nodes=NODES, initial_outbreak_size=OUTBREAK, seed=seed)
-    _stop_collecting(model)
-    return Simulation(model.step, lambda: NODES, lambda: number_resistant(model))
-
-
-def _stop_collecting(model: Any) -> None:
-    model.datacollector.collect = lambda _: None
-
-
-COMPARISONS = (
-    Comparison(
-        "Wolf-sheep in the fast mode, 100 animals at first, one rule steps all animals",
-        lambda seed: _create_wolf_sheep("ByRule", seed),
-        _create_mesa_wolf_sheep,
-        steps=100,
-        goal=1.3,
-        headline=True,
-    ),
-    Comparison(
-        "Wolf-sheep in the fast mode, 100 animals at first, one action per animal",
-        lambda seed: _create_wolf_sheep("ByAction", seed),
-        _create_mesa_wolf_sheep,
-        steps=100,
-        goal=0.3,
-        headline=True,
-    ),
-    Comparison(
-        f"Virus on a network in the fast mode, {NODES} nodes as rows, one rule steps all nodes",
-        _create_virus,
-        _create_mesa_virus,
-        steps=60,
-        goal=0.3,
-    ),
-)
-
-
 def _compare_runs(comparison: Comparison, quick: bool) -> Result:
     """Run both sides in turn, each from the start. Their populations differ, so the rate counts the living agents."""
-    pairs, runs, steps = (2, 1, 2) if quick else (PAIRS, RUNS_PER_PAIR, comparison.steps)
+    pairs, runs, steps = (2, 1, 2) if quick else (PAIRS, comparison.runs_per_pair, comparison.steps)
     order = [comparison.create_ours, comparison.create_theirs]
     rates: dict[object, list[float]] = {create: [] for create in order}
     outcomes: dict[object, list[float]] = {create: [] for create in order}
@@ -222,8 +116,8 @@ def _compare_runs(comparison: Comparison, quick: bool) -> Result:
         order.reverse()
 
     ours, theirs = (mean(outcomes[create]) for create in (comparison.create_ours, comparison.create_theirs))
-    is_similar = abs(ours - theirs) <= MAX_OUTCOME_DIFFERENCE * theirs
-    assert quick or is_similar, f"{comparison.case}: the mean outcome is {ours:.1f}, but {theirs:.1f} in Mesa"
+    is_similar = abs(ours - theirs) <= comparison.tolerance * theirs
+    assert quick or is_similar, f"{comparison.case}: the mean outcome is {ours}, but {theirs} in Mesa"
     our_rates, their_rates = rates[comparison.create_ours], rates[comparison.create_theirs]
     return Result(
         id="mesa",

@@ -15,9 +15,9 @@ from tests.wan import network
 
 
 def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
-    assert main(["--quick", "--only", "memory,join,tls,mesa"], root=tmp_path) == 0
+    assert main(["--quick", "--only", "memory,join,tls,mesa,study"], root=tmp_path) == 0
     rows = json.loads((tmp_path / "build/bench.json").read_text())
-    assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", *["mesa"] * 6]
+    assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", *["mesa"] * 9, "study"]
     assert all(row["ours_seconds"] > 0 for row in rows)
 
 

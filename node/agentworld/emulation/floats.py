@@ -13,6 +13,7 @@ from typing import Any
 
 from agentworld.emulation.errors import NotReproducible
 from agentworld.emulation.sets import unordered
+from agentworld.fast_paths import accelerate
 
 _C_NAMES = {
     **{name: f"rules_{name}" for name in ("sin", "cos", "tan", "asin", "acos", "atan")},
@@ -31,6 +32,12 @@ def c_function(name: str) -> Callable[..., Any]:
     return load_function(name)
 
 
+def _locate(name: str) -> tuple[int, int, object]:
+    from agentworld_sandbox.libc import locate_function
+
+    return locate_function(name)
+
+
 def _create_function(name: str) -> Callable[[float], float]:
     c_name = _C_NAMES[name]
 
@@ -41,7 +48,7 @@ def _create_function(name: str) -> Callable[[float], float]:
         return _check_unusual(result, (x,), is_overflow=abs(x) > 1)
 
     function.__name__ = name
-    return function
+    return accelerate("math", functools.partial(_locate, c_name), 1)(function)
 
 
 def _check_unusual(result: float, arguments: tuple[float, ...], *, is_overflow: bool) -> float:
@@ -54,11 +61,13 @@ def _check_unusual(result: float, arguments: tuple[float, ...], *, is_overflow: 
     return result
 
 
+@accelerate("math", functools.partial(_locate, "pow"), 2)
 def _pow(x: float, y: float, /) -> float:
     result: float = c_function("pow")(x, y)
     return result if math.isfinite(result) else _check_unusual(result, (x, y), is_overflow=True)
 
 
+@accelerate("math", functools.partial(_locate, "log"), 1)
 def _log(x: float, base: float | None = None, /) -> float:
     return _natural_log(x) if base is None else _natural_log(x) / _natural_log(base)
 
@@ -74,6 +83,7 @@ cos, log, sqrt, tau = MATH_FUNCTIONS["cos"], _natural_log, math.sqrt, math.tau
 """The names that ``agentworld.distributions`` takes from the interpreter in a module."""
 
 
+@accelerate("power", functools.partial(_locate, "pow"))
 def power(base: Any, exponent: Any, modulus: Any = None, /) -> Any:
     """Implement ``**`` and ``pow``."""
     result = base**exponent if modulus is None else pow(base, exponent, modulus)
@@ -91,6 +101,7 @@ def with_is_integer(value: Any) -> Any:
     return 0.0 if type(value) in (int, bool) else value
 
 
+@accelerate("sum")
 def compensated_sum(iterable: Iterable[Any], /, start: Any = 0) -> Any:
     """Implement ``sum`` like ``rules_sum`` in node/interpreter/numbers.c."""
     if isinstance(iterable, (set, frozenset)) and type(start) is int:

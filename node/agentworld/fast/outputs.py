@@ -10,6 +10,7 @@ from agentworld.fast.encoding import NESTING, read, write
 from agentworld.fast.journal import Changes, Rows
 from agentworld.fast.scripts import ResidentScript
 from agentworld.fast.tables import DraftReading
+from agentworld.fast_paths import accelerate
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_kind
@@ -56,6 +57,36 @@ class Handler:
         return script
 
 
+@accelerate("changes", DraftReading, NESTING, MAX_ROW_BYTES)
+def _encode_changes(reading: DraftReading) -> tuple[Rows, Rows] | None:
+    """Return all changed rows, and the new and deleted ones among them. Return None if the kernel must decide.
+
+    The call must have ended, because the Rust extension keeps its decoded rows for the next one.
+    """
+    rows: Rows = {}
+    counted: Rows = {}
+    for key, row in reading.now.items():
+        data = write(row, NESTING)
+        try:
+            old = reading.had[key]
+        except KeyError:  # the rule has written the row without reading it
+            old = reading.draft.row(key)
+        if data is None:
+            return None
+        if data == old:
+            continue
+        if row is None:
+            if old is not None:
+                rows[key] = counted[key] = None
+        elif len(data) > MAX_ROW_BYTES:
+            return None
+        elif old is None:
+            rows[key] = counted[key] = data
+        else:
+            rows[key] = data
+    return rows, counted
+
+
 class OutputStore:
     """Stores the outputs of the rules that use one cache."""
 
@@ -70,34 +101,16 @@ class OutputStore:
         state = handler.first_state if record is None or not record.state else record.state
         return EMPTY_STATE if state == EMPTY_STATE else state
 
-    def store(self, handler: Handler, state: Any, old_state: bytes, result: Any) -> Rows | Changes | None:  # noqa: C901
+    def store(self, handler: Handler, state: Any, old_state: bytes, result: Any) -> Rows | Changes | None:
         """Store and return the changes of the rule that has just run. Pass them to ``remove_agents`` afterwards.
 
         Return None, and change nothing, if the kernel must decide.
         """
         reading, draft, script = self._reading, self._draft, handler.script
         stored, now = reading.had, reading.now
-        rows: Rows = {}
-        counted: Rows = {}  # the new and the deleted rows
-        for key, row in now.items():
-            data = write(row, NESTING)
-            try:
-                old = stored[key]
-            except KeyError:  # the rule has written the row without reading it
-                old = draft.row(key)
-            if data is None:
-                return None
-            if data == old:
-                continue
-            if row is None:
-                if old is not None:
-                    rows[key] = counted[key] = None
-            elif len(data) > MAX_ROW_BYTES:
-                return None
-            elif old is None:
-                rows[key] = counted[key] = data
-            else:
-                rows[key] = data
+        if (encoded := _encode_changes(reading)) is None:
+            return None
+        rows, counted = encoded
         if reading.world.used:  # only then can the rule have seen, and changed in place, data that is not its own
             reading.world.used = False
             if not all(key.startswith(handler.prefix) for key in rows):

@@ -22,7 +22,7 @@ from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import NESTING, write
 from agentworld.fast.escapes import Uses
 from agentworld.fast.memory import Memory
-from agentworld.fast.tables import DraftReading, FastRows
+from agentworld.fast.tables import DraftReading, make_fast
 from agentworld.modules import ScriptSource
 from agentworld.native import RULE_ERRORS, WorldScript, running
 from agentworld.values import Reading, alone, calls, kept
@@ -53,9 +53,8 @@ class ResidentScript(WorldScript):
         for namespace in self._namespaces.values():
             for table in namespace.values():
                 if type(table) is Rows and not table._module:  # noqa: SLF001
-                    table.__class__ = FastRows
                     with running(self.script):
-                        table._resolve_prefix()  # noqa: SLF001
+                        make_fast(table, table._resolve_prefix())  # noqa: SLF001
 
     @contextmanager
     def _execute(self) -> Iterator[Script]:

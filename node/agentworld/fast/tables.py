@@ -11,7 +11,9 @@ from typing import Any
 from agentworld import Rows, View, _KeysView, _SetView
 from agentworld.fast.draft import FastDraft
 from agentworld.fast.encoding import read
+from agentworld.fast_paths import accelerate
 from agentworld.values import Reading, added, calls, growth
+from agentworld_core import native
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.tree import MAX_KEY_BYTES
@@ -20,17 +22,28 @@ from agentworld_core.world.tree import MAX_KEY_BYTES
 class DraftReading(Reading):
     """The cache of a call within a block. No row changes during a call, so ``had`` is the draft's own cache."""
 
+    __slots__ = ("had", "last_row", "now", "spare_rows")  # the Rust extension accesses them directly
     world: StateReader
 
     def __init__(self, draft: FastDraft):
         super().__init__(StateReader(draft))
         self.draft, self.had = draft, draft.rows
+        self.spare_rows = None if native.library is None else native.library.SpareRows()
 
     def clear(self) -> None:
         """Forget the previous call."""
         self.now.clear()
         self.unread.clear()
         self.last_row, self.index = "", None
+
+
+@accelerate("load", DraftReading)
+def _load_row(call: DraftReading, state_key: str) -> Any:
+    """Return a row that the draft or the call has cached, or None if the call has deleted it."""
+    call.last_row, now = state_key, call.now
+    if state_key not in now:
+        now[state_key] = read(call.had[state_key])[0]  # type: ignore[arg-type]
+    return now[state_key]
 
 
 class FastRows(Rows):
@@ -129,18 +142,13 @@ class FastRows(Rows):
         self, call: DraftReading, first: str, end: str | None, *, reverse: bool, limit: int | None
     ) -> Iterator[tuple[str, Any]]:
         """Yield the same pairs as ``Rows.range``, from the draft's list of keys instead of from pages of the tree."""
-        prefix, now, had = self._prefix, call.now, call.had
         keys = self._find_keys(call, first, end, reverse=reverse)
         if limit == 0:
             return
-        prefix_length = len(prefix)
+        prefix_length = len(self._prefix)
         for key in keys:
-            call.last_row = key
-            if key in now:
-                if (row := now[key]) is None:
-                    continue
-            else:
-                row = now[key] = read(had[key])[0]  # type: ignore[arg-type]
+            if (row := _load_row(call, key)) is None:
+                continue
             yield key[prefix_length:], row
             if limit is not None:
                 limit -= 1
@@ -149,13 +157,8 @@ class FastRows(Rows):
 
     def _read_values(self, call: DraftReading) -> Iterator[Any]:
         """Yield all rows. A rule that steps a population spends much of its time here, so this builds no pairs."""
-        now, had = call.now, call.had
         for key in self._find_keys(call, "", None, reverse=False):
-            call.last_row = key
-            if key not in now:
-                now[key] = row = read(had[key])[0]  # type: ignore[arg-type]
-                yield row
-            elif (row := now[key]) is not None:
+            if (row := _load_row(call, key)) is not None:
                 yield row
 
     def _find_keys(self, call: DraftReading, first: str, end: str | None, *, reverse: bool) -> Iterable[str]:
@@ -183,6 +186,22 @@ class FastRows(Rows):
         return _SetView(self, tuple)
 
 
+_NativeRows = FastRows if native.library is None else native.library.create_subclass(FastRows)
+"""The class of a table whose ``[]`` runs the fast path that ``make_fast`` stores in the table."""
+
+
+def make_fast(table: Rows, prefix: str) -> None:
+    """Convert a script's own table in place, because the script's objects may already refer to it."""
+    if native.library is None:
+        table.__class__ = FastRows
+        return
+    table.__class__ = _NativeRows
+    twin = FastRows(table._table, "", prefix)  # noqa: SLF001 - a cycle through the extension would never be freed
+    speed_up: Any = accelerate("lookup", DraftReading, calls, prefix)
+    lookup, get, setdefault = map(speed_up, (twin.__getitem__, twin.get, twin.setdefault))
+    vars(table).update(_lookup=lookup.__self__, get=get, setdefault=setdefault)
+
+
 class _Values(View):
     _rows: FastRows
 
@@ -191,4 +210,5 @@ class _Values(View):
         return self._rows._read_values(call) if type(call) is DraftReading else super().__iter__()  # noqa: SLF001
 
 
-FastRows.__name__, _Values.__name__ = Rows.__name__, View.__name__  # error messages name the class
+FastRows.__name__ = _NativeRows.__name__ = Rows.__name__  # error messages name the class
+_Values.__name__ = View.__name__
