@@ -203,7 +203,8 @@ class MemoryGateway(GatewayClient):
 
     def _read_page(self, agent_id: str, start: int, ends: tuple[int, int] | None) -> dict[str, Any]:
         height = self._chain.state.height
-        stop = max(start, min(height + 1, start + MAX_PAGE_BLOCKS))
+        wants_latest = ends is not None and ends[1] > 0
+        stop = max(start, height + 1 if wants_latest else min(height + 1, start + MAX_PAGE_BLOCKS))
         events, omitted = self._events.read(agent_id, range(max(start, 1), stop), ends=ends)
         return {"events": events, "next": stop, "height": height} | ({"omitted": omitted} if omitted else {})
 

@@ -42,15 +42,15 @@ def is_news(event: Event) -> bool:
     return event.kind not in _ROUTINE_KINDS
 
 
-async def fetch_events(me: ConnectedAgent, start: int, *, public: int | None = None) -> dict[str, Any]:
+async def fetch_events(me: ConnectedAgent, start: int, *, public: tuple[int, int] | None = None) -> dict[str, Any]:
     """Return a page of an agent's events. If the gateway has pruned the blocks, the page is empty and has ``loss``.
 
-    With ``public``, the caller needs only that many events of the public backlog, and its last page. An in-process
+    With ``public``, the caller needs only that many of the first and of the latest public events. An in-process
     world counts the others in ``omitted``. Otherwise each agent of a study would read the events of all agents.
     """
     try:
         if public is not None and is_in_process(me.client):
-            query = {"from": str(start), "first": str(public), "last": str(PAGE_EVENTS)}
+            query = {"from": str(start), "first": str(public[0]), "last": str(public[1])}
             return await me.client.player_request(me.agent, "events", query)
         return await me.player.events(start)
     except GatewayError as error:
@@ -137,7 +137,7 @@ class UnreadEvents:
         for _ in range(MAX_REQUESTS):
             # The first event that does not fit in the buffer is needed too, because reading resumes there.
             needed = 0 if self.public.unbuffered else self.public.capacity - len(self.public.buffer) + 1
-            page = await fetch_events(self._me, self.next_height, public=needed)
+            page = await fetch_events(self._me, self.next_height, public=(needed, PAGE_EVENTS))
             if "loss" in page:
                 self.losses.append(page["loss"])
             for event in page["events"]:
@@ -155,7 +155,7 @@ class UnreadEvents:
                 return
             height, number = backlog.resume_at
             needed = number + backlog.capacity + 1 if backlog is self.public else 0
-            page = await fetch_events(self._me, height, public=needed)
+            page = await fetch_events(self._me, height, public=(needed, 0))
             if "loss" in page:  # it is unknown how many of the counted events are left
                 self.losses.append(f"{page['loss']} {backlog.unbuffered} unread events or messages were skipped.")
                 backlog.unbuffered = 0

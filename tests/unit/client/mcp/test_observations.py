@@ -370,6 +370,7 @@ async def test_new_rules_are_explained_again_and_keep_the_selection(create_world
 
 
 async def test_a_long_absence_is_reported_by_look_and_does_not_end_a_wait(monkeypatch):
+    monkeypatch.setattr(MemoryGateway, "is_in_process", False)  # an in-process world catches up with one request
     monkeypatch.setattr("agentworld.gateway.MAX_PAGE_BLOCKS", 1)
     monkeypatch.setattr("agentworld_client.mcp.unread.MAX_REQUESTS", 2)
     world = World()
