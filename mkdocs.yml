@@ -93,6 +93,7 @@ nav:
       - reference/helm-values.md
       - reference/conditions.md
       - reference/metrics.md
+      - reference/workload-identity.md
       - reference/cli.md
       - reference/python-api.md
       - reference/python-api-low-level.md
