@@ -16,6 +16,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 ALIASES = {
+    "agentworld.gateway:description_of": "agentworld_client.description:description_of",
     "agentworld.world:description_of": "agentworld_client.description:description_of",
     "agentworld.world:read_module": "agentworld.modules:read_module",
     "agentworld.world:read_scripts": "agentworld.modules:read_scripts",
@@ -203,6 +204,7 @@ ALIASES = {
     "agentworld_client.records": "agentworld_client.mcp.transcript",
     "agentworld_client.records:Record": "agentworld_client.mcp.transcript:Transcript",
     "agentworld_client.records:is_record": "agentworld_client.mcp.transcript:is_seal_id",
+    "agentworld_client.records:reason_of": "agentworld_client.util.os_errors:reason_of",
     "agentworld_client.renewal": "agentworld_control.restore.rekey",
     "agentworld_client.renewal:Copy": "agentworld_control.restore.restore_point:RestorePoint",
     "agentworld_client.renewal:Kept": "agentworld_control.restore.key_backup:KeyBackup",

@@ -126,7 +126,7 @@ def disclose(kind: str, payload: dict[str, Any]) -> tuple[list[Any] | None, dict
         return [], {}
     owners = [payload.get(name) for name in _OWNER_FIELDS[kind]]
     if kind == "action.rejected":
-        return owners, {**payload, "reason": _visible_reason(payload["code"], payload["reason"])}
+        return owners, {**payload, "reason": _visible_reason(payload.get("code", ""), payload.get("reason", ""))}
     return owners, dict(payload)
 
 
