@@ -26,8 +26,7 @@ from agentworld.world import RuleFailed, World
 from agentworld_core import native
 from tests.prerequisites import NO_NATIVE
 
-if native.library is None:
-    pytest.skip(NO_NATIVE, allow_module_level=True)
+pytestmark = pytest.mark.skipif(native.library is None, reason=NO_NATIVE)
 
 
 class Odd(float):
