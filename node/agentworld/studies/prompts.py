@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from agentworld_client.mcp.toolset import TOOL_ADVICE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 
@@ -34,6 +35,7 @@ Prompt = Callable[[Turn], str | Sequence[Mapping[str, Any]]]
 
 def build_instructions(introduction: str, tools: Sequence[Any]) -> str:
     """Build the system message from the MCP server's instructions and tools."""
+    introduction = introduction.replace(f" {TOOL_ADVICE['look']}", "", 1)  # the study looks on the model's behalf
     menu = [f"{tool.name}: {tool.description} {json.dumps(tool.input_schema['properties'])}" for tool in tools]
     return "\n".join([introduction, "Your tools:", *menu, _TASK])
 

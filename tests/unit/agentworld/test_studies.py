@@ -335,3 +335,10 @@ def test_the_history_has_native_tool_calls_and_no_empty_message(study, tmp_path)
 def test_the_command_line_takes_any_long_timeout(study, recorded, capsys):
     study.main(arguments=["resume", str(recorded), "--url", "http://127.0.0.1:1/v1", "--timeout", "86400"])
     assert "state root" in capsys.readouterr().out
+
+
+def test_the_prompt_does_not_advise_a_tool_that_is_not_offered(recorded):
+    lines = map(json.loads, (recorded / "ada.jsonl").read_text().splitlines())
+    instructions = next(line["note"] for line in lines if "note" in line)["messages"][0]["content"]
+    assert "dice_roll" in instructions
+    assert "look" not in instructions
