@@ -10,9 +10,20 @@ from typing import Any, Literal, NamedTuple, Protocol
 from agentworld_core.errors import InvalidField
 
 Access = Literal[
-    "file", "code", "data", "database", "path", "pattern", "subprocess", "unknown", "create", "modify", "update"
+    "file",  # Python reads a file
+    "code",  # Python imports a file
+    "data",  # native code reads a file or a directory
+    "database",  # native code opens a file or a directory, and may also write it
+    "connection",  # the run opens a database through a connection that reports its writes
+    "path",  # the run tests whether a path exists
+    "pattern",  # the run lists files
+    "environment",  # the run reads an environment variable
+    "subprocess",
+    "unknown",
+    "create",
+    "modify",
+    "update",  # agent-world writes a file that it manages, such as a transcript
 ]
-"""A kind of input, or a write. ``update`` is a write by agent-world to a file that it manages, such as a transcript."""
 
 
 class Origin(NamedTuple):

@@ -44,4 +44,6 @@ def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, c
         assert rows == json.loads(Path("rows.json").read_text())
         assert len(Path("executed").read_text().splitlines()) == len(kept) == 4
     assert {path: path.read_bytes() for path in kept} == kept
-    assert capsys.readouterr().err.count("keeping 4 from agent-world 0.3.0 unused, because their validity") == 1
+    report = capsys.readouterr().err
+    assert report.count("keeping 4 from agent-world 0.3.0 unused, because their validity") == 1
+    assert "to read their rows, see docs/reference/sweeps.md#files" in report

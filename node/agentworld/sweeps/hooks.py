@@ -1,8 +1,12 @@
-"""Observe which files and subprocesses a run uses, and report them to its tracker.
+"""Observe which files, environment variables and subprocesses a run uses, and report them to its tracker.
 
-Python's audit events cover most accesses. Two functions are wrapped as well while a run is in progress: ``os.stat``,
-which tests whether a file exists, and ``os.path.expanduser``, through which PyArrow passes a path before its
-native code opens it. An audit hook cannot be removed, so it is added only by the first sweep.
+Python's audit events cover most accesses. An audit hook cannot be removed, so it is added only by the first sweep.
+While a run is in progress, these functions are wrapped as well:
+
+- ``os.stat``, which tests whether a file exists;
+- ``os.path.expanduser``, through which PyArrow passes a path before its native code opens it;
+- the lookup in ``os.environ``;
+- ``sqlite3.connect``, to tell the sweep's own writes to a database from those of another program.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ import glob
 import importlib.util
 import inspect
 import os
+import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -30,6 +35,10 @@ _HOUSEKEEPING = (
     *("coverage", "ctypes.util", "distributed", "importlib.metadata", "inspect", "ipykernel"),
     *("IPython", "mimetypes", "platform", "psutil", "traceback", "uuid", "warnings", "_py_warnings", "zict"),
 )
+_HOUSEKEEPING_FUNCTIONS = ("shutil._rmtree", *(f"{name}." for name in _HOUSEKEEPING))
+# A new key must not repeat runs that were paid for, and a result must not hold even the hash of a password.
+_CREDENTIAL = re.compile(r"(API_?KEY|ACCESS_KEY(_ID)?|SECRET(_KEY)?|TOKEN|PASSWORD)$", re.IGNORECASE)
+_ENVIRONMENT_READERS = ("os.", "collections.abc.", "_collections_abc.", f"{os.path.__name__}.expandvars")
 _lock = threading.Lock()
 _wrappers = ExitStack()
 _observers: list[None] = []
@@ -57,6 +66,8 @@ def observing() -> Iterator[None]:
         if not _observers:
             _wrap(os, "stat")
             _wrap(os.path, "expanduser")
+            _wrap_environment()
+            _wrap_sqlite()
         _observers.append(None)
     try:
         yield
@@ -85,8 +96,45 @@ def _wrap(module: object, name: str) -> None:
         if original in functions:  # shutil looks for os.stat in these sets
             functions.add(wrapper)
             _wrappers.callback(functions.discard, wrapper)
-    setattr(module, name, wrapper)
-    _wrappers.callback(setattr, module, name, original)
+    _replace(module, name, wrapper)
+
+
+def _wrap_environment() -> None:
+    original = type(os.environ).__getitem__
+
+    def look_up(environment: Any, name: str) -> str:
+        _on_event("getenv", (name,))
+        return original(environment, name)
+
+    _replace(type(os.environ), "__getitem__", look_up)
+
+
+def _wrap_sqlite() -> None:
+    sqlite = sys.modules.get("sqlite3")
+    if sqlite is None or not hasattr(sqlite, "connect"):  # another thread may be importing it
+        return
+    original = sqlite.connect
+    writes = sqlite.SQLITE_INSERT, sqlite.SQLITE_UPDATE, sqlite.SQLITE_DELETE, sqlite.SQLITE_TRANSACTION
+
+    @functools.wraps(original)
+    def connect(database: Any, *arguments: Any, **options: Any) -> Any:
+        def authorize(action: int, name: str | None, value: str | None, *_: object) -> Any:
+            if action in writes or (value and str(name).lower() in ("journal_mode", "user_version")):
+                _on_event("sqlite3.connect", (database, "modify"))
+            return sqlite.SQLITE_OK
+
+        connection = original(database, *arguments, **options)
+        connection.set_authorizer(authorize)
+        _on_event("sqlite3.connect", (database, "connection"))
+        return connection
+
+    for module in (sqlite, sqlite.dbapi2):
+        _replace(module, "connect", connect)
+
+
+def _replace(owner: object, name: str, wrapper: object) -> None:
+    _wrappers.callback(setattr, owner, name, getattr(owner, name))
+    setattr(owner, name, wrapper)
 
 
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
@@ -94,7 +142,7 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
         return
     with untracked():
         caller = _find_caller(inspect.currentframe())
-        if caller.is_in("shutil._rmtree", *(f"{name}." for name in _HOUSEKEEPING)):
+        if caller.is_in(*_HOUSEKEEPING_FUNCTIONS):
             return
         try:
             for access, target in _EVENTS[event](caller, *arguments):
@@ -127,6 +175,7 @@ def _find_caller(frame: FrameType | None) -> _Caller:
         if module != __name__:
             if not is_installed(module, frame.f_globals.get("__file__")):
                 return _Caller(package, functions)
+            module = module.removesuffix("._local")  # Python 3.13 has Path in pathlib._local
             functions.append(f"{module}.{frame.f_code.co_qualname}")
             if package not in sys.stdlib_module_names:
                 found = package
@@ -142,6 +191,8 @@ def _on_open(caller: _Caller, target: Any, _mode: object, flags: int) -> _Access
     if "__pycache__" in path or ".pyc" in os.path.basename(path):
         if path.endswith(f".{sys.implementation.cache_tag}.pyc") and caller.is_in("importlib._bootstrap"):
             yield "code", importlib.util.source_from_cache(path)
+    elif caller.is_in("dbm.whichdb"):  # shelve reads the header, and native code may then write the file
+        yield "database", path
     elif flags & (os.O_TRUNC | os.O_EXCL) or (flags & os.O_CREAT and not os.path.exists(path)):
         yield from ((caller.write, path), ("create", path))
     else:
@@ -193,10 +244,17 @@ def _on_native_path(caller: _Caller, path: Any) -> _Accesses:
         yield "modify" if is_write else "data", os.path.expanduser(path)
 
 
-def _on_database(_caller: _Caller, database: Any) -> _Accesses:
+def _on_database(_caller: _Caller, database: Any, access: Access = "database") -> _Accesses:
     path = os.fsdecode(database)
     if path != ":memory:":
-        yield "database", unquote(urlsplit(path).path) if path.startswith("file:") else path
+        yield access, unquote(urlsplit(path).path) if path.startswith("file:") else path
+
+
+def _on_getenv(caller: _Caller, name: Any) -> _Accesses:
+    # Libraries read variables such as TMPDIR and DISPLAY, which differ between jobs and do not affect results.
+    is_read_by_model = all(function.startswith(_ENVIRONMENT_READERS) for function in caller.functions)
+    if (is_read_by_model or name == "OPENAI_BASE_URL") and not _CREDENTIAL.search(os.fsdecode(name)):
+        yield "environment", name
 
 
 def _on_library(_caller: _Caller, path: Any) -> _Accesses:
@@ -214,6 +272,7 @@ def _on_subprocess(caller: _Caller, program: Any = "fork", arguments: Any = (), 
 
 _EVENTS: dict[str, Callable[..., _Accesses]] = {
     "open": _on_open,
+    "getenv": _on_getenv,
     "stat": _on_stat,
     "expanduser": _on_native_path,
     "sqlite3.connect": _on_database,

@@ -29,6 +29,7 @@ _DESCRIPTIONS = {
     "module": "the module {}",
     "package": "the version of {}",
     "variable": "the value of {}",
+    "environment": "the environment variable {}",
     "cache": "the cache of {}",
     "model": "the model's {}",
     "subprocess": "the input of the subprocess {}",

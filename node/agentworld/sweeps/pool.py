@@ -237,8 +237,10 @@ def _serve(connection: Connection) -> None:
 def _answer(task: bytes, connection: Connection) -> bytes:
     try:
         function = pickle.loads(task)  # noqa: S301 - from our own parent
-    except Exception:  # noqa: BLE001 - importing the model may raise anything
-        return _pack_error(BrokenProcessPool(_CANNOT_START))
+    except Exception as error:  # noqa: BLE001 - importing the model may raise anything
+        cause = f"The import failed with {type(error).__name__}: {error}"
+        remedy = "If a file was edited during the sweep, start the sweep again."
+        return _pack_error(BrokenProcessPool(f"{_CANNOT_START}\n{cause}\n{remedy}"))
     connection.send_bytes(b"")
     try:
         return bytes(ForkingPickler.dumps(_Reply(function())))

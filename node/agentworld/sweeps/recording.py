@@ -22,7 +22,7 @@ from pathlib import Path
 
 from agentworld.file_tracking import Access, RuleFile, track_files, untracked
 from agentworld.sweeps.hooks import observing
-from agentworld.sweeps.inputs import UNKNOWN, Input, Inputs, describe
+from agentworld.sweeps.inputs import UNKNOWN, Input, Inputs, describe, hash_text
 from agentworld.sweeps.memory import Memory, find_on_disk
 from agentworld.sweeps.sources import list_imported
 from agentworld_core.bounded_dict import BoundedDict
@@ -35,23 +35,27 @@ _lock = threading.RLock()
 _own_sweeps: dict[tuple[int, str], Recorder] = {}
 _served_sweeps: BoundedDict[str, Recorder] = BoundedDict(max_size=4)
 _first_values: Inputs = {}
-_possible_sources: dict[Input, Inputs] = {}
+_inputs_by_variable: dict[Input, Inputs] = {}
 """For each variable and cache of a worker, the inputs that were read since it last had its first value."""
 _first_working_directory = functools.cache(os.getcwd)
 
 
 @dataclass
 class Usage:
-    """The ``inputs`` of one run.
-
-    The sweep has itself written those in ``written``. Those in ``changed`` had several versions during the run.
-    ``rules`` has the rule files that the process read for the first time. ``root`` is the directory of the model.
-    """
+    """The inputs and outputs of one run."""
 
     inputs: Inputs = field(default_factory=dict)
+    #: The inputs that the sweep has written itself.
     written: set[Input] = field(default_factory=set)
+    #: The inputs that had several versions during the run.
     changed: set[Input] = field(default_factory=set)
+    #: The real paths of the files that the run has written.
+    outputs: set[str] = field(default_factory=set)
+    #: The real paths of the databases whose writes were observed.
+    connections: set[str] = field(default_factory=set)
+    #: The rule files that the process read for the first time.
     rules: dict[str, RuleFile] = field(default_factory=dict)
+    #: The directory of the model.
     root: str = ""
 
 
@@ -67,6 +71,11 @@ class Recorder:
         self._imported = list_imported({})
         self._module_count = len(sys.modules)
         self._inheritance_limit = _MAX_INHERITED
+        self._environment = dict(os.environ)
+
+    def hash_environment(self, name: str) -> str:
+        """Hash an environment variable as it was before the first run. A value that a run sets is no input."""
+        return hash_text(self._environment.get(name.upper() if os.name == "nt" else name))
 
     def receive(self, files: Mapping[str, RuleFile], run: Mapping[str, object]) -> None:
         """Prepare a run that came through an executor. In the caller's process, there is nothing to do."""
@@ -128,29 +137,31 @@ class _WorkerRecorder(Recorder):
                 if version != file.origin.digest:
                     self.seen.pop(("rules", path), None)
             self.rules |= files
-            for item in self._list_lasting():
+            for item in self._list_persistent_variables():
                 self._inherit(item)
 
-    def _list_lasting(self) -> list[Input]:
+    def _list_persistent_variables(self) -> list[Input]:
         return [item for item in self.memory.inputs if item in self.memory.imported or item[0] == "cache"]
 
     def _inherit(self, variable: Input) -> None:
-        sources, value = _possible_sources.get(variable, {}), self.memory.inputs[variable]
+        sources, value = _inputs_by_variable.get(variable, {}), self.memory.inputs[variable]
         if sources is not self.seen and _first_values.setdefault(variable, value) != value:
             for item, version in sources.copy().items():
                 if item[0] in _CONTENT_KINDS and find_on_disk(*item) != version:
                     raise _build_outdated_error(item)
                 self.seen.setdefault(item, version)
-        _possible_sources[variable] = self.seen
+        _inputs_by_variable[variable] = self.seen
 
     def _has_changed_memory(self) -> bool:
-        was_changed = any(self.memory.inputs[item] != _first_values.get(item) for item in self._list_lasting())
+        was_changed = any(
+            self.memory.inputs[item] != _first_values.get(item) for item in self._list_persistent_variables()
+        )
         return was_changed or self.memory.has_changed()
 
     def _complete(self, usage: Usage) -> None:
         super()._complete(usage)
         # An empty variable holds no data. It is usually a cache, which the caller may have filled for itself.
-        values = {item: _first_values[item] for item in self.memory.imported}
+        values = {item: _first_values[item] for item in sorted(self.memory.imported)}
         usage.inputs |= {item: value for item, value in values.items() if value not in self.memory.empty_values}
 
 
@@ -182,25 +193,34 @@ def find_recorder(sweep: str, model: object, *, directory: str | None) -> Record
 
 
 class _Run:
-    """The tracker of one run. A file that the run has created is no input, even if the run reads it afterward."""
+    """The tracker of one run. A file that the run always creates is no input, even if the run reads it afterward."""
 
     def __init__(self, recorder: Recorder):
         self.usage = Usage(root=recorder.memory.root)
         self._recorder = recorder
         self._writes: dict[Access, set[str]] = {"create": set(), "modify": set(), "update": set()}
         self._subprocess_start = math.inf
+        self._defaults: set[str] = set()
+        """Files that the run has created because they were missing, and then read. A repetition would see an edit."""
 
     def note(self, access: Access, path: str) -> None:
         if access in ("subprocess", "unknown"):
             self._subprocess_start = min(self._subprocess_start, time.time() - _CLOCK_TICK_S)
             self._add((access, path), UNKNOWN)
+        elif access == "environment":
+            self._add((access, path), self._recorder.hash_environment(path))
+        elif access == "connection":
+            self.usage.connections.add(os.path.realpath(path))
         elif access in self._writes:
+            self.usage.outputs.add(os.path.realpath(path))
             self._writes[access].add(os.path.realpath(path))
             self._recorder.written_paths.add(os.path.realpath(path))
         elif not self._is_created(os.path.realpath(path)):
             item = access, self._name(access, path)
             if item not in self.usage.inputs or access == "path":
                 self._add(item, find_on_disk(access, path))
+        elif access == "file" and self._was_missing(self._name(access, path)):
+            self._defaults.add(self._name(access, path))
 
     def choose_rules(self, on_disk: RuleFile) -> RuleFile:
         path = self._name("rules", on_disk.origin.path)
@@ -221,11 +241,11 @@ class _Run:
         """Separate the outputs of the run from its inputs, and detect files that were edited while it ran."""
         for item, version in self.usage.inputs.copy().items():
             kind, path = item[0], os.path.join(self._recorder.directory, item[1])
-            if kind in ("rules", "code", "subprocess", "unknown"):
+            if kind in ("rules", "code", "environment", "subprocess", "unknown"):
                 continue
             real_path = os.path.realpath(path)
             has_changed = find_on_disk(kind, path) != version
-            is_written = any(real_path in paths for paths in self._writes.values())
+            is_written = real_path in self.usage.outputs
             is_written |= kind in ("data", "database") and has_changed and version is None
             if is_written or self._may_be_output(real_path):
                 self._recorder.written.add(item)
@@ -234,6 +254,13 @@ class _Run:
             if real_path in self._writes["update"] or (is_written and (version is None or kind == "path")):
                 del self.usage.inputs[item]
                 self._recorder.seen.pop(item, None)
+        for name in self._defaults:
+            real_path = os.path.realpath(os.path.join(self._recorder.directory, name))
+            if real_path in self._writes["modify"] and (version := find_on_disk("file", real_path)):
+                self._add(("file", name), version)
+
+    def _was_missing(self, name: str) -> bool:
+        return any(self.usage.inputs.get((kind, name), "") is None for kind in ("path", "file"))
 
     def _add(self, item: Input, version: str | None) -> None:
         self.usage.inputs[item] = self._recorder.seen[item] = version

@@ -60,7 +60,7 @@ class ResultDirectory:
                     self._versions.reuse(found.usage)
                     kept[number] = found._replace(usage=Usage())
                     for tracker, (kind, path) in itertools.product(trackers, found.usage.inputs):
-                        if kind in PATH_KINDS:
+                        if kind in (*PATH_KINDS, "environment"):
                             tracker.note(cast("Access", kind), path)
         self._report(len(kept), reasons, old_results=len(files.get("", ())))
         return kept
@@ -110,6 +110,7 @@ class ResultDirectory:
             lines.append(f"starting {new} with no result for this model, seed and parameters")
         if new and old_results:
             lines.append(f"keeping {old_results} from agent-world 0.3.0 unused, because their validity cannot be shown")
+            lines.append("to read their rows, see docs/reference/sweeps.md#files")
         sys.stderr.write("\n  ".join(lines) + "\n")
 
 

@@ -14,6 +14,7 @@ import queue
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from agentworld.failures import collect_warnings
@@ -96,14 +97,30 @@ class Runner:
                 error.add_note(f"in the run with {run}")
         usage = outcome.usage if isinstance(outcome, Result) else vars(outcome).pop(_USAGE, Usage())
         with untracked():
+            self._versions.add_writes(usage)
             needed = self._versions.find_outdated_rules(usage, is_local=self._is_local)
             if self._executor is None or needed.keys() <= sent:
                 if isinstance(outcome, Result):
-                    outcome.warnings.extend(self._versions.admit(usage))
+                    outcome.warnings.extend(self._admit(usage))
                 return outcome
         self._files_to_send |= needed
         self.start(number, run)
         return None
+
+    def _admit(self, usage: Usage) -> list[Warning]:
+        """Compare a result's inputs with the sweep's. A run in progress may be the writer of a changed file."""
+        with suppress(RuntimeError):
+            return self._versions.admit(usage)
+        futures = [future for future, _, _ in self._pending.values()]
+        if self._is_local:  # a cluster does not tell which runs have started
+            futures = [future for future in futures if future.running() or future.done()]
+        for future in futures:
+            outcome = future.exception() or future.result()
+            other = outcome.usage if isinstance(outcome, Result) else vars(outcome).get(_USAGE, Usage())
+            self._versions.add_writes(other)
+            with suppress(RuntimeError):
+                return self._versions.admit(usage)
+        return self._versions.admit(usage)
 
 
 class _Task(NamedTuple):

@@ -198,6 +198,8 @@ class _Walk:
             if isinstance(value, (FunctionType, *_DESCRIPTORS))
             or not (name[0] == name[-1] == "_" or name == "_abc_impl")
         }
+        for name in ("__annotate__", "__annotate_func__"):  # in Python 3.14, these functions refer to those caches
+            attributes.pop(name, None)
         self._add_named(attributes)
 
     def _find_library_name(self, value: Any) -> tuple[object, ...] | None:

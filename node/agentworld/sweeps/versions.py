@@ -10,7 +10,7 @@ import sys
 from agentworld.file_tracking import RuleFile
 from agentworld.modules import read_rule_file
 from agentworld.sweeps.inputs import PATH_KINDS, UNKNOWN, Input, Inputs, describe
-from agentworld.sweeps.memory import find_on_disk
+from agentworld.sweeps.memory import Memory, find_on_disk
 from agentworld.sweeps.recording import Recorder, Usage
 from agentworld.sweeps.sources import find_importable, list_imported
 
@@ -20,15 +20,17 @@ class Versions:
 
     def __init__(self, recorder: Recorder, *, keeps_results: bool):
         self._recorder, self._keeps_results = recorder, keeps_results
-        self._own: Inputs = {}
+        self._caller_inputs: Inputs = {}
         self._imported = list_imported({})
         self._fixed: Inputs = {}
         self._written: set[Input] = set()
+        self._outputs: set[str] = set()
+        self._connections: set[str] = set()
         self._find_current = functools.cache(self._look_up)
         if keeps_results:
-            self._own["package", "agent-world"] = importlib.metadata.version("agent-world")
-            self._own["package", "Python"] = str(sys.version_info[:2])
-            self._own |= recorder.memory.inputs
+            self._caller_inputs["package", "agent-world"] = importlib.metadata.version("agent-world")
+            self._caller_inputs["package", "Python"] = str(sys.version_info[:2])
+            self._caller_inputs |= recorder.memory.inputs
             self._fixed = {item: version for item, version in self._imported.items() if item[0] == "module"}
 
     def find_change(self, usage: Usage) -> str | None:
@@ -58,40 +60,62 @@ class Versions:
             path: file for path, file in files.items() if file.origin.digest not in (None, usage.inputs["rules", path])
         }
 
+    def add_writes(self, usage: Usage) -> None:
+        """Record the writes of a run. The runs of a sweep may share a file that they update, such as a cache."""
+        self._written |= usage.written
+        self._outputs |= usage.outputs
+        self._connections |= usage.connections
+
     def admit(self, usage: Usage) -> list[Warning]:
         """Add the caller's inputs to those of a new result. Raises RuntimeError if it does not fit the others."""
-        self._written |= usage.written
-        doubts = []
+        warnings = []
         for item, version in usage.inputs.items():
-            is_mixed = self._fixed.setdefault(item, version) != version or item in usage.changed
-            if is_mixed and item not in self._written:
-                doubts += self._report_mixture(item)
-            if item[0] == "variable" and self._own.get(item, version) != version:
-                doubts.append(
+            if self._fixed.setdefault(item, version) != version or item in usage.changed:
+                warnings += self._report_difference(item, version)
+            if item[0] == "variable" and self._caller_inputs.get(item, version) != version:
+                warnings.append(
                     f"a result cannot be reused, because {describe(item)} differs between a worker and the caller of "
                     "batch_run; pass it as a parameter, or restart the process that has the old value"
                 )
             if self._keeps_results and item[0] == "rules" and version and not os.path.exists(self._locate(item[1])):
-                doubts.append(
+                warnings.append(
                     "a result cannot be reused, because the caller of batch_run does not have its rule files; "
                     "keep them at the paths that the model passes to World"
                 )
-        usage.inputs |= {item: version for item, version in self._own.items() if item not in usage.inputs}
-        return [UserWarning(doubt) for doubt in doubts]
+        usage.inputs |= {item: version for item, version in self._caller_inputs.items() if item not in usage.inputs}
+        return [UserWarning(text) for text in warnings]
 
-    def _report_mixture(self, item: Input) -> list[str]:
-        """Raise RuntimeError, or return a warning for a kind of input whose difference is often harmless."""
-        if item[0] == "module":
+    def _report_difference(self, item: Input, version: str | None) -> list[str]:
+        """Raise RuntimeError if an input was edited. Return a warning if the difference may have another cause."""
+        kind, name = item
+        path = os.path.realpath(self._locate(name))
+        is_output = item in self._written or path in self._outputs
+        if is_output and path not in self._connections:  # another program may write to the same database
+            return []
+        if kind == "module":
             raise RuntimeError(
                 f"a worker has imported another version of {describe(item)} than the rest of the sweep; "
                 "give all processes the same file, and restart those that imported it before the last edit"
             )
-        if item[0] in ("database", "path", "pattern", "package") or (item[0] == "variable" and not self._keeps_results):
-            return [f"{describe(item)} was not the same for all runs; if the rows depend on it, repeat the sweep"]
-        raise RuntimeError(
-            f"the sweep has stopped, because {describe(item)} has changed during it or differs between its workers; "
-            "start it again with one version"
-        )
+        if kind == "variable":  # a value that differs in every process, such as a start time, was not edited
+            was_edited = self._caller_variables.get(item) in (version, self._fixed[item])
+        elif kind == "database":
+            was_edited = path in self._connections and not is_output
+        else:
+            was_edited = not is_output and kind not in ("path", "pattern", "package", "environment")
+        if was_edited:
+            raise RuntimeError(
+                f"the sweep has stopped, because {describe(item)} has changed during it or differs between its "
+                "workers; start it again with one version"
+            )
+        return [f"{describe(item)} was not the same for all runs; if the rows depend on it, repeat the sweep"]
+
+    @functools.cached_property
+    def _caller_variables(self) -> Inputs:
+        """Hash this process's variables. A sweep that keeps no results needs them only if its workers disagree."""
+        memory = Memory(self._recorder.memory.model)
+        memory.add_model()
+        return memory.inputs | self._caller_inputs
 
     def _locate(self, path: str) -> str:
         return os.path.join(self._recorder.directory, path)
@@ -103,9 +127,11 @@ class Versions:
     def _look_up(self, item: Input, root: str) -> str | None:
         kind, name = item
         if kind in ("module", "package"):
-            return self._own.get(item) or self._imported.get(item) or find_importable(kind, name)
+            return self._caller_inputs.get(item) or self._imported.get(item) or find_importable(kind, name)
+        if kind == "environment":
+            return self._recorder.hash_environment(name)
         if kind not in PATH_KINDS:
-            return self._own.get(item)
+            return self._caller_inputs.get(item)
         if item in self._imported:
             return self._imported[item]
         version = self._read_rules(name).origin.digest if kind == "rules" else find_on_disk(kind, name)

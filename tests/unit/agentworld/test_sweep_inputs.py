@@ -6,10 +6,12 @@ import importlib
 import multiprocessing
 import os
 import py_compile
+import shelve
 import shutil
 import sqlite3
 import subprocess
 import sys
+import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing, nullcontext
 from pathlib import Path
@@ -19,6 +21,9 @@ import pytest
 
 from agentworld.experiments import batch_run
 from agentworld.file_tracking import untracked
+from agentworld.sweeps.memory import Memory
+from agentworld.sweeps.recording import Recorder
+from agentworld.sweeps.versions import Versions
 from agentworld.world import World
 
 HEAD = """
@@ -98,6 +103,7 @@ def values(rows):
     [
         ("read()", "", "n.txt"),
         ("N", "N = read()", "the value of trial.N"),
+        ("C().n", "import dataclasses\n@dataclasses.dataclass\nclass C: n: int = read()", "the value of trial.C"),
         ("globals()['N']", "N = read()", "the value of trial.N"),
         ("getattr(tactics, 'greedy')()", "import tactics", "the module fees"),
         ("pydoc.locate('fees.N')", "import pydoc", "the module fees"),
@@ -126,6 +132,28 @@ def test_results_are_reused_until_an_input_changes(expression, setup, reason, ca
     set_inputs(2)
     assert values(first + sweep()) == [1, 1, 2, 2]
     assert capsys.readouterr().err.endswith(f"{reason} has changed\n")
+
+
+@pytest.mark.parametrize("expression", ["os.getenv('FEE')", "'FEE' in os.environ", "os.path.expandvars('$FEE')"])
+def test_an_environment_variable_is_an_input_unless_it_is_a_credential(expression, monkeypatch, capsys):
+    define(f"os.environ['LAB_API_KEY'] and {expression}")
+    monkeypatch.delenv("FEE", raising=False)
+    monkeypatch.setenv("LAB_API_KEY", "old")
+    first = sweep()
+    monkeypatch.setenv("FEE", "2")
+    assert values(sweep()) != values(first)
+    assert "repeating 2, because the environment variable FEE has changed" in capsys.readouterr().err
+    monkeypatch.delenv("FEE")
+    monkeypatch.setenv("LAB_API_KEY", "new")
+    assert sweep() == first
+
+
+def test_a_file_that_the_first_run_has_filled_with_defaults_is_its_input():
+    define("(os.path.exists('n.txt') or Path('n.txt').write_text('1')) and read()")
+    os.remove("n.txt")
+    assert sweep() == sweep()
+    set_inputs(2)
+    assert values(sweep()) == [2, 2]
 
 
 def test_the_results_for_an_earlier_input_stay():
@@ -270,6 +298,59 @@ def test_a_sweep_stops_if_a_data_file_is_edited(expression, results):
     assert values(error.value.finished_rows) == [1]
 
 
+def test_a_sweep_stops_if_another_program_changes_its_database():
+    def model(seed, writer):
+        with writer(), closing(sqlite3.connect("n.db")) as database:
+            database.execute(f"create table t{os.urandom(4).hex()}(n)" if seed else "select 1")
+        with closing(sqlite3.connect("n.db")) as database:
+            return {"n": len(database.execute("select * from sqlite_master").fetchall())}
+
+    with pytest.raises(RuntimeError, match=r"has stopped, because n\.db has changed") as error:
+        batch_run(model, {"writer": untracked}, iterations=3)
+    assert values(error.value.finished_rows) == [0]
+    with pytest.warns(UserWarning, match=r"n\.db was not the same"):
+        assert values(batch_run(model, {"writer": nullcontext}, iterations=3)) == [1, 2, 3]
+
+
+@pytest.mark.filterwarnings("ignore:.*was not the same for all runs")
+def test_runs_can_share_a_shelf():
+    def model(seed):
+        with shelve.open("shelf") as shelf:
+            shelf[str(seed)] = seed
+            return {"n": len(shelf)}
+
+    assert values(batch_run(model, {}, iterations=3)) == [1, 2, 3]
+
+
+def test_a_write_of_a_run_that_is_still_in_progress_does_not_stop_the_sweep(monkeypatch):
+    was_read, was_written, was_checked = (threading.Event() for _ in range(3))
+    admit = Versions.admit
+
+    def admit_and_signal(self, usage):
+        try:
+            return admit(self, usage)
+        finally:
+            was_checked.set()
+
+    def model(seed):
+        if seed == 0:
+            Path("n.txt").read_text()
+            was_read.set()
+            return {"n": was_written.wait(60)}
+        assert was_read.wait(60)
+        Path("n.txt").write_text("2")
+        was_written.set()
+        return {"n": was_checked.wait(60)}
+
+    def create_recorder(sweep, model, directory):  # as in separate processes
+        return Recorder(sweep, Memory(model), directory=directory)
+
+    monkeypatch.setattr(Versions, "admit", admit_and_signal)
+    monkeypatch.setattr("agentworld.sweeps.runs.find_recorder", create_recorder)
+    with ThreadPoolExecutor(2) as executor:
+        assert values(batch_run(model, {}, iterations=2, executor=executor)) == [True, True]
+
+
 def test_a_sweep_warns_if_a_list_of_files_changes():
     def model(seed):
         with untracked():
@@ -296,11 +377,19 @@ def test_a_worker_that_starts_later_gets_the_first_version_of_the_rules():
     ("setup", "file", "message"),
     [("from fees import N", "fees.py", "another version of the module fees"), ("N = read()", "n.txt", "trial.N")],
 )
-def test_a_sweep_stops_if_a_later_worker_imports_something_else(setup, file, message):
+@pytest.mark.parametrize("results", ["kept", None])
+def test_a_sweep_stops_if_a_later_worker_imports_something_else(setup, file, message, results):
     define(f"edit({file!r}) or N", setup)
     with create_pool(max_tasks_per_child=1) as pool, pytest.raises(RuntimeError, match=message) as error:
-        sweep(executor=pool)
+        sweep(executor=pool, results=results)
     assert values(error.value.finished_rows) == [1]
+
+
+@pytest.mark.long
+def test_a_variable_that_differs_in_every_process_does_not_stop_a_sweep():
+    define("START and 1", "import time; START = time.time()")
+    with create_pool(max_tasks_per_child=1) as pool, pytest.warns(UserWarning, match=r"trial\.START"):
+        assert values(sweep(executor=pool)) == [1, 1]
 
 
 @pytest.mark.long

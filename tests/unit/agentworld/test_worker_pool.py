@@ -48,6 +48,15 @@ def test_a_sweep_repeats_a_lost_run_and_names_only_the_run_that_always_dies(tmp_
     assert len((tmp_path / "always").read_text()) == MAX_ATTEMPTS
 
 
+def test_a_model_that_a_worker_cannot_import_is_reported_with_the_error(tmp_path, monkeypatch):
+    (tmp_path / "edited_model.py").write_text("def model(): pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    model = __import__("edited_model").model
+    (tmp_path / "edited_model.py").write_text("def model(")
+    with WorkerPool(1) as pool, pytest.raises(BrokenProcessPool, match=r"SyntaxError.*edited_model\.py"):
+        pool.submit(model).result()
+
+
 def test_the_pool_outlasts_an_idle_death_an_exit_and_errors(tmp_path):
     with WorkerPool(1) as pool:
         os.kill(pool.submit(os.getpid).result(), signal.SIGKILL)
